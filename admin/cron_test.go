@@ -76,7 +76,7 @@ func TestCronPageIsNotHeld(t *testing.T) {
 	s.Attach(st)
 	body := make([]byte, 64<<10) // each byte takes six in JSON
 	for _, name := range []string{"a", "b", "c", "d"} {
-		if err := st.SetSchedule(storage.Schedule{Name: name, Queue: "q", Line: "@yearly", Body: body}); err != nil {
+		if err := st.SetRecurringJob(storage.RecurringJob{Name: name, Queue: "q", Line: "@yearly", Body: body}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -31,7 +31,7 @@ func TestNamesOfAnyBytes(t *testing.T) {
 			t.Errorf("%s %q: %d %s, want %d", tt.request, tt.body, w.Code, w.Body, tt.status)
 		}
 	}
-	if got := st.Schedules(); len(got) != 1 || got[0].Queue != "caf\xe9" {
+	if got := st.RecurringJobs(); len(got) != 1 || got[0].Queue != "caf\xe9" {
 		t.Errorf("recurring jobs are %+v", got)
 	}
 	for begin := time.Now(); ; time.Sleep(time.Millisecond) {

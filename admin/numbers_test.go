@@ -31,9 +31,9 @@ func (s *scanCounter) EachSettings() iter.Seq2[settings.Scope, settings.Values] 
 	return s.Store.EachSettings()
 }
 
-func (s *scanCounter) Schedules() []storage.Schedule {
+func (s *scanCounter) RecurringJobs() []storage.RecurringJob {
 	s.copies.Add(1)
-	return s.Store.Schedules()
+	return s.Store.RecurringJobs()
 }
 
 func TestRequestsDoNotRescan(t *testing.T) {

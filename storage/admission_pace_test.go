@@ -106,11 +106,11 @@ func TestEmptyStoreCountsNoMessages(t *testing.T) {
 
 // Recurring jobs that an older version or a larger -memory has accepted stay, and do not take the room of queues.
 func TestSchedulesBeyondTheirShare(t *testing.T) {
-	dir, job := t.TempDir(), storage.Schedule{Queue: "q", Line: "@daily", Body: make([]byte, 64<<10)}
+	dir, job := t.TempDir(), storage.RecurringJob{Queue: "q", Line: "@daily", Body: make([]byte, 64<<10)}
 	s := open(t, dir, storage.Options{Sync: storage.SyncNever})
 	for i := range 30 {
 		job.Name = fmt.Sprint(i)
-		if err := s.SetSchedule(job); err != nil {
+		if err := s.SetRecurringJob(job); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -118,13 +118,13 @@ func TestSchedulesBeyondTheirShare(t *testing.T) {
 		t.Fatal(err)
 	}
 	s = open(t, dir, storage.Options{Memory: 1 << 20, Sync: storage.SyncNever})
-	_, err := s.RunSchedule("0")
-	if err := errors.Join(err, s.PauseSchedule("1", true), s.RemoveSchedule("2"), s.SetSchedule(job)); err != nil {
+	_, err := s.RunRecurringJob("0")
+	if err := errors.Join(err, s.PauseRecurringJob("1", true), s.RemoveRecurringJob("2"), s.SetRecurringJob(job)); err != nil {
 		t.Error(err)
 	}
 	wantCounts(t, s, "q", 1, 1, 0)
 	job.Name = "another"
-	if err := s.SetSchedule(job); !errors.Is(err, storage.ErrNoMemory) || !strings.Contains(err.Error(), "recurring jobs and their bodies may take 640KiB") {
+	if err := s.SetRecurringJob(job); !errors.Is(err, storage.ErrNoMemory) || !strings.Contains(err.Error(), "recurring jobs and their bodies may take 640KiB") {
 		t.Errorf("one more: %v", err)
 	}
 }

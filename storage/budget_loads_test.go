@@ -267,16 +267,16 @@ var loads = []load{
 	}},
 	{"schedules", ofQueues, nil, func(w *loadClient) {
 		w.untilRefused(func(i int) error {
-			return w.s.SetSchedule(storage.Schedule{Name: fmt.Sprint(i), Queue: "q", Line: "@daily", Body: make([]byte, 64<<10)})
+			return w.s.SetRecurringJob(storage.RecurringJob{Name: fmt.Sprint(i), Queue: "q", Line: "@daily", Body: make([]byte, 64<<10)})
 		})
 		w.enqueue(1, emptyJob) // creates a queue
 	}},
 	{"runs of schedules", ofQueues, nil, func(w *loadClient) {
 		w.set("q", "ttl", "1s")
 		w.untilRefused(func(i int) error {
-			err := w.s.SetSchedule(storage.Schedule{Name: string(distinct(i, 250)), Queue: "q", Line: "@daily"})
+			err := w.s.SetRecurringJob(storage.RecurringJob{Name: string(distinct(i, 250)), Queue: "q", Line: "@daily"})
 			for run := 0; run < 5 && err == nil; run++ {
-				_, err = w.s.RunSchedule(string(distinct(i, 250)))
+				_, err = w.s.RunRecurringJob(string(distinct(i, 250)))
 			}
 			return err
 		})

@@ -116,7 +116,7 @@ func newSound(t testing.TB, ended bool) *sound {
 	}
 	// Damage that leaves no later write intact looks like a torn write, so the log ends with two that are not about messages.
 	for _, size := range []int{8 << 10, 0} {
-		if err := s.SetSchedule(storage.Schedule{Name: "last", Queue: "a", Line: "@yearly", Body: make([]byte, size)}); err != nil {
+		if err := s.SetRecurringJob(storage.RecurringJob{Name: "last", Queue: "a", Line: "@yearly", Body: make([]byte, size)}); err != nil {
 			t.Fatal(err)
 		}
 	}

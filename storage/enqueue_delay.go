@@ -32,17 +32,17 @@ func (p *PutRequest) checkDelay(nowMS int64) error {
 	return fmt.Errorf("%w: %w", ErrBadOption, neverDueError(p.Delay, ttl, p.Unset))
 }
 
-// checkScheduleDelay is checkDelay for the future runs of a recurring job, which take their delay from their queue.
-func (s *Store) checkScheduleDelay(schedule *Schedule) error {
+// checkRecurringJobDelay is checkDelay for the future runs of a recurring job, which take their delay from their queue.
+func (s *Store) checkRecurringJobDelay(recurring *RecurringJob) error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
-	rules := s.ix.RulesFor([]byte(schedule.Queue))
+	rules := s.ix.RulesFor([]byte(recurring.Queue))
 	if rules == nil {
 		return nil
 	}
 
-	ttl, unset := schedule.TTL, UnsetDelay
+	ttl, unset := recurring.TTL, UnsetDelay
 	if ttl == 0 {
 		ttl = rules.TTL
 		unset |= UnsetExpire

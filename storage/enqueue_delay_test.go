@@ -100,16 +100,16 @@ func TestDelayBeyondTTLChangesNothing(t *testing.T) {
 func TestScheduleWithDelayBeyondTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), storage.Options{})
-		late := storage.Schedule{Name: "late", Queue: "slow", Line: "every 10s", TTL: time.Minute}
+		late := storage.RecurringJob{Name: "late", Queue: "slow", Line: "every 10s", TTL: time.Minute}
 		setSchedule(t, s, late)
-		setSchedule(t, s, storage.Schedule{Line: "every 10s"})
+		setSchedule(t, s, storage.RecurringJob{Line: "every 10s"})
 		set(t, s, "slow", "delay=1h")
 
 		const want = "the queue's delay is 1h, and its ttl is 1m"
-		if err := s.SetSchedule(late); !errors.Is(err, storage.ErrBadSchedule) || !strings.HasSuffix(err.Error(), want) {
+		if err := s.SetRecurringJob(late); !errors.Is(err, storage.ErrBadRecurringJob) || !strings.HasSuffix(err.Error(), want) {
 			t.Errorf("SetSchedule: got %v, want ErrBadSchedule with %q", err, want)
 		}
-		if _, err := s.RunSchedule("late"); err == nil || !strings.HasSuffix(err.Error(), want) {
+		if _, err := s.RunRecurringJob("late"); err == nil || !strings.HasSuffix(err.Error(), want) {
 			t.Errorf("RunSchedule: got %v, want %q", err, want)
 		}
 

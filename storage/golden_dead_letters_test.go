@@ -67,7 +67,7 @@ func TestGoldenDeadLetters(t *testing.T) {
 	if all := s.AllSettings(); len(all) != 4 || all[settings.Scope{Name: "dead-2.", Prefix: true}].MaxItems != 1000 {
 		t.Errorf("settings %+v", all)
 	}
-	all := s.Schedules()
+	all := s.RecurringJobs()
 	if len(all) != 2 {
 		t.Fatalf("got the schedules %+v, want 2", all)
 	}

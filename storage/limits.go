@@ -11,7 +11,7 @@ import (
 )
 
 // The limits on a message, for every protocol. They apply once, when a client submits it. What the store has accepted
-// is replayed, replicated, moved and enqueued by its schedule whatever the limits are by then, so lowering a limit
+// is replayed, replicated, moved and enqueued by its recurring job whatever the limits are by then, so lowering a limit
 // loses nothing.
 
 // ErrTooLarge is wrapped by the error for a message whose body, trace or dedup key exceeds its limit.
@@ -104,35 +104,35 @@ type nameError struct{ error }
 
 func (nameError) Is(target error) bool { return target == settings.ErrName }
 
-// catalogFullLocked reports whether the catalog, the memory for queues, settings and schedules, is full, so that new
-// queues and schedules are refused. At the default Memory, 200,000 queues with names of 64 bytes must fit.
+// catalogFullLocked reports whether the catalog, the memory for queues, settings and recurring jobs, is full, so that
+// new queues and recurring jobs are refused. At the default Memory, 200,000 queues with names of 64 bytes must fit.
 func (s *Store) catalogFullLocked() bool { return s.catalogBytesLocked() >= s.opts.maxCatalogBytes() }
 
 // catalogBytesLocked returns the memory that queues, settings, recurring jobs and batches use, out of maxCatalogBytes.
 func (s *Store) catalogBytesLocked() int64 {
 	// An older version or a larger Memory may have accepted more recurring jobs or batches than their limits now allow.
 	// Leave out the excess, so that it does not take the room of queues.
-	excessScheduleBytes := max(0, s.ix.ScheduleBytes()-s.opts.maxScheduleBytes())
+	excessRecurringJobBytes := max(0, s.ix.RecurringJobBytes()-s.opts.maxRecurringJobBytes())
 	excessBatchBytes := max(0, s.ix.BatchBytes()-s.opts.maxBatchBytes())
-	return s.ix.CatalogBytes() - excessScheduleBytes - excessBatchBytes
+	return s.ix.CatalogBytes() - excessRecurringJobBytes - excessBatchBytes
 }
 
-// maxScheduleBytes returns the memory limit for recurring jobs: half of what they share with queues and settings.
-func (o *Options) maxScheduleBytes() int64 { return o.maxCatalogBytes() / 2 }
+// maxRecurringJobBytes returns the memory limit for recurring jobs: half of what they share with queues and settings.
+func (o *Options) maxRecurringJobBytes() int64 { return o.maxCatalogBytes() / 2 }
 
-// checkScheduleMemoryLocked returns an ErrNoMemory if there is no memory to replace the recurring job old, which is nil
-// for a new job, with updated.
+// checkRecurringJobMemoryLocked returns an ErrNoMemory if there is no memory to replace the recurring job old, which is
+// nil for a new job, with updated.
 //
 // Recurring jobs have their own limit. They are also part of the catalog, the memory that they share with queues and
 // settings. A full catalog refuses only new jobs and larger bodies.
-func (s *Store) checkScheduleMemoryLocked(old, updated *queue.Schedule) error {
+func (s *Store) checkRecurringJobMemoryLocked(old, updated *queue.RecurringJob) error {
 	growth := updated.Bytes() - old.Bytes()
 	if growth <= 0 {
 		return nil
 	}
 
-	limit := s.opts.maxScheduleBytes()
-	if s.ix.ScheduleBytes()+growth > limit {
+	limit := s.opts.maxRecurringJobBytes()
+	if s.ix.RecurringJobBytes()+growth > limit {
 		return fmt.Errorf("%w: all recurring jobs and their bodies may take %s",
 			ErrNoMemory, settings.FormatSize(limit))
 	}

@@ -59,7 +59,7 @@ func TestLimitsSpareAcceptedMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, master.NewSession(), "a/b", body)
-	if err := master.SetSchedule(storage.Schedule{Name: "job", Queue: "a/b", Line: "@daily", Body: []byte(body), Paused: true}); err != nil {
+	if err := master.SetRecurringJob(storage.RecurringJob{Name: "job", Queue: "a/b", Line: "@daily", Body: []byte(body), Paused: true}); err != nil {
 		t.Fatal(err)
 	}
 	slave := openSlave(t, t.TempDir(), strictLimits())
@@ -69,7 +69,7 @@ func TestLimitsSpareAcceptedMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := open(t, dir, strictLimits())
-	if _, err := s.RunSchedule("job"); err != nil {
+	if _, err := s.RunRecurringJob("job"); err != nil {
 		t.Fatal(err)
 	}
 	carryOut(t, s, storage.ActionRequest{Queue: "a/b", To: "q", State: storage.Ready, Expect: 2})

@@ -20,7 +20,7 @@ func TestRoleChangesUnderLoad(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{Sync: storage.SyncNever, Window: 8, Memory: 1 << 20, ForgetAfter: time.Millisecond})
 	setting(t, s, "q", "max_deliveries", "2")
 	setting(t, s, "q", "dead_ttl", "1ms")
-	if err := s.SetSchedule(storage.Schedule{Name: "s", Queue: "q", Line: "every 1s", Body: []byte("x"), Priority: 1}); err != nil {
+	if err := s.SetRecurringJob(storage.RecurringJob{Name: "s", Queue: "q", Line: "every 1s", Body: []byte("x"), Priority: 1}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -217,7 +217,7 @@ func (s *agingServer) runShortLivedQueue(n int) {
 
 	s.call("POST /queues/import."+word+"/pause", `{"until": "10s"}`)
 	s.call("POST /patterns/"+word+".*/pause", `{"until": "10s"}`)
-	s.must(s.store.SetSchedule(storage.Schedule{Name: word, Queue: string(name), Line: "* * * * *", TTL: time.Second}))
+	s.must(s.store.SetRecurringJob(storage.RecurringJob{Name: word, Queue: string(name), Line: "* * * * *", TTL: time.Second}))
 }
 
 // tidyUp does what an operator would: it looks around, acts on the short-lived queue n, and removes recurring jobs.
@@ -231,9 +231,9 @@ func (s *agingServer) tidyUp(n int) {
 		s.call("POST "+path+"/actions", `{"do": "delete", "state": "ready"}`)
 	}
 
-	for _, job := range s.store.Schedules() {
+	for _, job := range s.store.RecurringJobs() {
 		if job.Name != "steady" {
-			s.must(s.store.RemoveSchedule(job.Name))
+			s.must(s.store.RemoveRecurringJob(job.Name))
 		}
 	}
 }

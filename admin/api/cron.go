@@ -13,17 +13,17 @@ import (
 )
 
 const (
-	// maxScheduleBytes is the size of the largest request that changes a schedule. A message of 64 KiB takes six times
-	// as much as JSON if all of its bytes are escaped.
-	maxScheduleBytes = 512 << 10
+	// maxRecurringJobBytes is the size of the largest request that changes a recurring job. A message of 64 KiB takes
+	// six times as much as JSON if all of its bytes are escaped.
+	maxRecurringJobBytes = 512 << 10
 
 	upcomingRuns = 24 // number of upcoming runs listed for each job
 )
 
-type scheduleJSON apitypes.Schedule
+type recurringJobJSON apitypes.RecurringJob
 
-// scheduleToJSON converts a recurring job to its JSON form, with times in the job's time zone.
-func scheduleToJSON(job *storage.Schedule) scheduleJSON {
+// recurringJobToJSON converts a recurring job to its JSON form, with times in the job's time zone.
+func recurringJobToJSON(job *storage.RecurringJob) recurringJobJSON {
 	zone := time.UTC
 	if spec, err := job.Spec(); err == nil {
 		zone = spec.Zone()
@@ -36,7 +36,7 @@ func scheduleToJSON(job *storage.Schedule) scheduleJSON {
 		return t.In(zone).Truncate(time.Second)
 	}
 
-	result := scheduleJSON{
+	result := recurringJobJSON{
 		Name:       job.Name,
 		Queue:      validUTF8(job.Queue),
 		Escaped:    escapeName(job.Queue),
@@ -63,17 +63,17 @@ func scheduleToJSON(job *storage.Schedule) scheduleJSON {
 	return result
 }
 
-// toSchedule validates j and converts it into the store's form. name is the job's name from the URL.
-func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
+// toRecurringJob validates j and converts it into the store's form. name is the job's name from the URL.
+func (j *recurringJobJSON) toRecurringJob(name string) (storage.RecurringJob, error) {
 	queue, err := queueName(j.Queue, j.Escaped)
 	if err != nil {
-		return storage.Schedule{}, err
+		return storage.RecurringJob{}, err
 	}
 	if err := j.validate(name); err != nil {
-		return storage.Schedule{}, err
+		return storage.RecurringJob{}, err
 	}
 
-	job := storage.Schedule{
+	job := storage.RecurringJob{
 		Name:       name,
 		Queue:      queue,
 		Line:       j.Line,
@@ -98,7 +98,7 @@ func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
 }
 
 // validate checks that the fields of j are in range, and agree with each other and with the name from the URL.
-func (j *scheduleJSON) validate(name string) error {
+func (j *recurringJobJSON) validate(name string) error {
 	knownMissed := j.Missed == "once" || j.Missed == "skip"
 
 	switch {
@@ -114,34 +114,34 @@ func (j *scheduleJSON) validate(name string) error {
 	return nil
 }
 
-// authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
-// its queue. It sets r.auditEntry.Queue, for the audit log.
-func (r *request) authorizedSchedule(need access.Permission) (storage.Schedule, error) {
-	schedule, ok := r.store.ScheduleByName(r.id)
+// authorizedRecurringJob returns the recurring job named in the path, or an error if the sender lacks the permission
+// for its queue. It sets r.auditEntry.Queue, for the audit log.
+func (r *request) authorizedRecurringJob(need access.Permission) (storage.RecurringJob, error) {
+	recurring, ok := r.store.RecurringJobByName(r.id)
 	if !ok {
-		return schedule, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
+		return recurring, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}
 
-	r.auditEntry.Queue = schedule.Queue
-	if !r.user.Permissions.May(need, schedule.Queue) {
-		return schedule, r.forbidden(need, "the queue of this job")
+	r.auditEntry.Queue = recurring.Queue
+	if !r.user.Permissions.May(need, recurring.Queue) {
+		return recurring, r.forbidden(need, "the queue of this job")
 	}
-	return schedule, nil
+	return recurring, nil
 }
 
 // showJob responds with the recurring job named in the path, and its recent and upcoming runs.
 func showJob(r *request) error {
-	schedule, err := r.authorizedSchedule(access.See)
+	recurring, err := r.authorizedRecurringJob(access.See)
 	if err != nil {
 		return err
 	}
 
-	states, err := r.statesOfRuns(&schedule)
+	states, err := r.statesOfRuns(&recurring)
 	if err != nil {
 		return err
 	}
 
-	httpjson.Write(r.w, http.StatusOK, scheduleWithRunsToJSON(&schedule, states))
+	httpjson.Write(r.w, http.StatusOK, recurringJobWithRunsToJSON(&recurring, states))
 	return nil
 }
 
@@ -149,7 +149,7 @@ type runStates map[storage.MessageID]storage.MessageState
 
 // statesOfRuns looks up the current states of the messages that the jobs have enqueued. Messages that no longer exist
 // are omitted. One call for many jobs costs about as much as a call for one.
-func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err error) {
+func (r *request) statesOfRuns(jobs ...*storage.RecurringJob) (states runStates, err error) {
 	var messages []storage.MessageID
 	for _, job := range jobs {
 		for _, run := range job.Runs {
@@ -169,10 +169,10 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	return states, err
 }
 
-// scheduleWithRunsToJSON returns the JSON form of a job with its recent runs, the states of their messages, and its
+// recurringJobWithRunsToJSON returns the JSON form of a job with its recent runs, the states of their messages, and its
 // upcoming runs.
-func scheduleWithRunsToJSON(job *storage.Schedule, states runStates) scheduleJSON {
-	result := scheduleToJSON(job)
+func recurringJobWithRunsToJSON(job *storage.RecurringJob, states runStates) recurringJobJSON {
+	result := recurringJobToJSON(job)
 
 	for _, run := range job.Runs {
 		runState := "done" // its message is gone
@@ -201,12 +201,12 @@ func scheduleWithRunsToJSON(job *storage.Schedule, states runStates) scheduleJSO
 // putJob creates or replaces a recurring job. The sender must be allowed to maintain both its old and its new queue. A
 // paused job stays paused unless the body says otherwise.
 func putJob(r *request) error {
-	var body scheduleJSON
-	if err := r.readJSON(maxScheduleBytes, &body); err != nil {
+	var body recurringJobJSON
+	if err := r.readJSON(maxRecurringJobBytes, &body); err != nil {
 		return err
 	}
 
-	job, err := body.toSchedule(r.id)
+	job, err := body.toRecurringJob(r.id)
 	if err != nil {
 		return badRequest{err}
 	}
@@ -214,7 +214,7 @@ func putJob(r *request) error {
 	if err := r.checkPermission(access.Maintain, job.Queue); err != nil {
 		return err
 	}
-	old, err := r.authorizedSchedule(access.Maintain)
+	old, err := r.authorizedRecurringJob(access.Maintain)
 	_, isNew := errors.AsType[notFound](err)
 	if err != nil && !isNew {
 		return err
@@ -227,7 +227,7 @@ func putJob(r *request) error {
 
 	r.auditEntry.Queue = job.Queue
 	r.auditEntry.Text = r.id + ": " + job.Line
-	if err := r.store.SetSchedule(job); err != nil {
+	if err := r.store.SetRecurringJob(job); err != nil {
 		return err
 	}
 	return afterChange(showJob(r))
@@ -236,11 +236,11 @@ func putJob(r *request) error {
 // removeJob deletes the recurring job named in the path.
 func removeJob(r *request) error {
 	r.auditEntry.Text = r.id
-	if _, err := r.authorizedSchedule(access.Maintain); err != nil {
+	if _, err := r.authorizedRecurringJob(access.Maintain); err != nil {
 		return err
 	}
 
-	if err := r.store.RemoveSchedule(r.id); err != nil {
+	if err := r.store.RemoveRecurringJob(r.id); err != nil {
 		return err
 	}
 
@@ -251,11 +251,11 @@ func removeJob(r *request) error {
 // runJob enqueues the recurring job named in the path now, and responds with the ID of the new message.
 func runJob(r *request) error {
 	r.auditEntry.Text = r.id
-	if _, err := r.authorizedSchedule(access.Maintain); err != nil {
+	if _, err := r.authorizedRecurringJob(access.Maintain); err != nil {
 		return err
 	}
 
-	id, err := r.store.RunSchedule(r.id)
+	id, err := r.store.RunRecurringJob(r.id)
 	if err != nil {
 		return err
 	}
@@ -270,11 +270,11 @@ func resumeJob(r *request) error { return setJobPaused(r, false) }
 // setJobPaused pauses or resumes the recurring job named in the path, and responds with the job.
 func setJobPaused(r *request, paused bool) error {
 	r.auditEntry.Text = r.id
-	if _, err := r.authorizedSchedule(access.Maintain); err != nil {
+	if _, err := r.authorizedRecurringJob(access.Maintain); err != nil {
 		return err
 	}
 
-	if err := r.store.PauseSchedule(r.id, paused); err != nil {
+	if err := r.store.PauseRecurringJob(r.id, paused); err != nil {
 		return err
 	}
 	return afterChange(showJob(r))
@@ -282,12 +282,12 @@ func setJobPaused(r *request, paused bool) error {
 
 // listJobs responds with a page of the recurring jobs that the user may see, sorted by name.
 func listJobs(r *request) error {
-	page, err := newPager(r, func(job *storage.Schedule) string { return job.Name })
+	page, err := newPager(r, func(job *storage.RecurringJob) string { return job.Name })
 	if err != nil {
 		return err
 	}
 
-	for _, job := range r.store.Schedules() {
+	for _, job := range r.store.RecurringJobs() {
 		if r.mayListQueue(job.Queue) {
 			page.add(job)
 		}
@@ -295,7 +295,7 @@ func listJobs(r *request) error {
 	page.sortAndTrim()
 
 	// Look up the runs of only the jobs on this page, all in one call.
-	var jobs []*storage.Schedule
+	var jobs []*storage.RecurringJob
 	for i := range page.rows {
 		jobs = append(jobs, &page.rows[i].row)
 	}
@@ -304,6 +304,6 @@ func listJobs(r *request) error {
 		return err
 	}
 
-	page.write("schedules", func(job *storage.Schedule) any { return scheduleWithRunsToJSON(job, states) })
+	page.write("schedules", func(job *storage.RecurringJob) any { return recurringJobWithRunsToJSON(job, states) })
 	return nil
 }

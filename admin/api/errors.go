@@ -102,7 +102,7 @@ func statusOf(err error) int {
 	case hasErrorType[permissionDenied](err):
 		return http.StatusForbidden
 	case hasErrorType[badRequest](err),
-		isAnyError(err, storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason,
+		isAnyError(err, storage.ErrBadRecurringJob, settings.ErrName, storage.ErrBadReason,
 			storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
 		return http.StatusBadRequest
 	case hasErrorType[notFound](err), errors.Is(err, storage.ErrNotFound):

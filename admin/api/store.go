@@ -66,13 +66,13 @@ type Store interface {
 	EachSettings() iter.Seq2[settings.Scope, settings.Values]
 	ChangeSettings(of settings.Scope, change func(*settings.Values) error) error
 
-	Schedules() []storage.Schedule
-	ScheduleByName(name string) (storage.Schedule, bool)
+	RecurringJobs() []storage.RecurringJob
+	RecurringJobByName(name string) (storage.RecurringJob, bool)
 	States(of []storage.MessageID) (map[storage.MessageID]storage.MessageState, error)
-	SetSchedule(storage.Schedule) error
-	PauseSchedule(name string, paused bool) error
-	RunSchedule(name string) (id uint64, err error)
-	RemoveSchedule(name string) error
+	SetRecurringJob(storage.RecurringJob) error
+	PauseRecurringJob(name string, paused bool) error
+	RunRecurringJob(name string) (id uint64, err error)
+	RemoveRecurringJob(name string) error
 }
 
 // now returns the store's time. Compare the store's timestamps with it, because time.Now differs on a node with a wrong

@@ -220,8 +220,8 @@ type Action struct {
 	Error   string           `json:"error,omitempty"` // why it ended early
 }
 
-// Schedule is a recurring job. The run times and results, from Next on, appear only in responses.
-type Schedule struct {
+// RecurringJob is a recurring job. The run times and results, from Next on, appear only in responses.
+type RecurringJob struct {
 	Name     string  `json:"name,omitempty"`
 	Queue    string  `json:"queue,omitempty"`
 	Escaped  string  `json:"queue_escaped,omitempty"` // the queue's name percent-encoded, so that it can contain any bytes
@@ -241,7 +241,7 @@ type Schedule struct {
 
 	Coming []time.Time `json:"coming,omitempty"` // the upcoming run times
 
-	LegacyDays bool `json:"legacy_days,omitempty"` // see storage.Schedule
+	LegacyDays bool `json:"legacy_days,omitempty"` // see storage.RecurringJob
 }
 
 // Run is one time at which a recurring job was due.

@@ -82,7 +82,7 @@ func TestClockOfLeaderJumps(t *testing.T) {
 		t.Run(step.String(), func(t *testing.T) {
 			simulateMembers(t, 3, func(g *group, leader *member, _ []*member) {
 				_, store := leader.now()
-				g.require(store.SetSchedule(storage.Schedule{Name: "tick", Queue: "ticks", Line: "every 5s"}))
+				g.require(store.SetRecurringJob(storage.RecurringJob{Name: "tick", Queue: "ticks", Line: "every 5s"}))
 				leader.putExpiring("before", time.Hour, 0)
 				leader.putExpiring("delayed", time.Hour, time.Minute)
 				avoidTicks()
@@ -171,7 +171,7 @@ func TestClocksAllCorrected(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.setClock(2 * time.Hour) })
 		g.agree()
 		_, store := g.leader().now()
-		g.require(store.SetSchedule(storage.Schedule{Name: "tick", Queue: "timed", Line: "every 5s"}))
+		g.require(store.SetRecurringJob(storage.RecurringJob{Name: "tick", Queue: "timed", Line: "every 5s"}))
 		avoidTicks()
 		for _, m := range g.all {
 			m.setClock(0)

@@ -106,7 +106,7 @@ func TestFormat5NeedsEveryMemberAtThatMoment(t *testing.T) {
 			requests.Go(func() { wantRefused("unreachable") })
 			time.Sleep(time.Second)
 		}
-		g.require(store.SetSchedule(storage.Schedule{Name: "bystander", Queue: "q", Line: "@yearly"}))
+		g.require(store.SetRecurringJob(storage.RecurringJob{Name: "bystander", Queue: "q", Line: "@yearly"}))
 		bystander := time.Since(start)
 		requests.Wait()
 		if all := time.Since(start); bystander >= all || all > 3500*time.Millisecond {

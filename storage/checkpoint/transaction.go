@@ -43,7 +43,7 @@ type batch struct {
 	changed           map[uint64]*changedRow // messages of the tree that the batch changes
 	changedInLogOrder []*changedRow          // the same in log order, which is usually close to key order
 	queues            map[uint32]*changedQueue
-	pendingValues     map[tableKey][]byte // for the tables Settings, Schedules and Admin; empty deletes the row
+	pendingValues     map[tableKey][]byte // for the tables Settings, RecurringJobs and Admin; empty deletes the row
 	errorGroups       errorGroupCounts
 	failures          failureChanges
 	leases            leaseChanges
@@ -330,14 +330,14 @@ func (b *batch) apply(op *queue.Op) error {
 		b.setValue(schema.Settings, schema.SettingsKey(op.Prefix, op.Name), op.Value)
 	case queue.KindAdmin:
 		b.setValue(schema.Admin, op.Name, op.Value)
-	case queue.KindSchedule:
-		b.setValue(schema.Schedules, op.Name, op.Value)
+	case queue.KindRecurringJob:
+		b.setValue(schema.RecurringJobs, op.Name, op.Value)
 	}
 	return nil
 }
 
-// setValue keeps a copy of the new value of a setting, admin key or schedule. Only the batch's last value for a key is
-// written. An empty one deletes the row.
+// setValue keeps a copy of the new value of a setting, admin key or recurring job. Only the batch's last value for a
+// key is written. An empty one deletes the row.
 func (b *batch) setValue(table int, key, value []byte) {
 	rowKey := tableKey{table: table, key: string(key)}
 	b.pendingValues[rowKey] = bytes.Clone(value)

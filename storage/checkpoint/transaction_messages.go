@@ -20,9 +20,9 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 		b.addDedup(op)
 	}
 
-	fromRecurringJob := op.More != nil && len(op.More.Schedule) > 0
+	fromRecurringJob := op.More != nil && len(op.More.RecurringJob) > 0
 	if fromRecurringJob {
-		if err := b.advanceSchedule(op); err != nil {
+		if err := b.advanceRecurringJob(op); err != nil {
 			return err
 		}
 	}
@@ -38,8 +38,8 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 func (b *batch) addNewRow(op *queue.Op) {
 	b.memoryBytes += int64(len(op.Body))
 	optionalFields := op.More
-	if optionalFields != nil && len(optionalFields.Schedule) > 0 {
-		optionalFields = queue.KeptFields(op.More) // the schedule describes only the log record
+	if optionalFields != nil && len(optionalFields.RecurringJob) > 0 {
+		optionalFields = queue.KeptFields(op.More) // the recurring job describes only the log record
 	}
 
 	row := newRow{

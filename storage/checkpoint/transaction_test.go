@@ -71,7 +71,7 @@ func (h *history) enqueue(q uint32) {
 		op.More = &queue.Fields{Trace: []byte("trace"), Lease: 1000}
 	}
 	if h.rng.IntN(5) == 0 {
-		op.More = &queue.Fields{Schedule: []byte("daily"), Next: now + int64(m.ID)}
+		op.More = &queue.Fields{RecurringJob: []byte("daily"), Next: now + int64(m.ID)}
 	}
 	op.Due, op.Expire = m.Due, m.Expire
 	h.live = append(h.live, m)
@@ -168,11 +168,11 @@ func (h *history) step() {
 		h.write(queue.Op{Kind: queue.KindPurge, Queue: q, ID: h.nextID - 1}, nil)
 		h.live = slices.DeleteFunc(h.live, func(m *message) bool { return m.Queue == q })
 	case 11:
-		value := queue.AppendSchedule(nil, &queue.Schedule{Queue: "one", Line: "@daily"})
+		value := queue.AppendRecurringJob(nil, &queue.RecurringJob{Queue: "one", Line: "@daily"})
 		if h.rng.IntN(5) == 0 {
 			value = nil
 		}
-		h.write(queue.Op{Kind: queue.KindSchedule, Name: []byte("daily"), Value: value}, nil)
+		h.write(queue.Op{Kind: queue.KindRecurringJob, Name: []byte("daily"), Value: value}, nil)
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"qserver/storage/schema"
 )
 
-// This file handles a batch's changes to settings, admin keys and schedules.
+// This file handles a batch's changes to settings, admin keys and recurring jobs.
 
 // tableKey identifies a row of which a batch writes only the last value.
 type tableKey struct {
@@ -13,7 +13,8 @@ type tableKey struct {
 	key   string
 }
 
-// writePendingValues queues a write for each changed setting, admin key and schedule. An empty value deletes the row.
+// writePendingValues queues a write for each changed setting, admin key and recurring job. An empty value deletes the
+// row.
 func (b *batch) writePendingValues() {
 	for rowKey, value := range b.pendingValues {
 		if len(value) == 0 {
@@ -24,13 +25,13 @@ func (b *batch) writePendingValues() {
 	}
 }
 
-// advanceSchedule records in a recurring job's row that the job has run. op is the log record that enqueued the run's
-// message. Its optional fields (op.More) name the job, and give the time of the next run.
-func (b *batch) advanceSchedule(op *queue.Op) error {
-	name := string(op.More.Schedule)
+// advanceRecurringJob records in a recurring job's row that the job has run. op is the log record that enqueued the
+// run's message. Its optional fields (op.More) name the job, and give the time of the next run.
+func (b *batch) advanceRecurringJob(op *queue.Op) error {
+	name := string(op.More.RecurringJob)
 	nextRunAt := op.More.Next
 
-	rowKey := tableKey{table: schema.Schedules, key: name}
+	rowKey := tableKey{table: schema.RecurringJobs, key: name}
 	value, err := b.currentValue(rowKey)
 	if err != nil {
 		return err
@@ -39,16 +40,16 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 		return nil // the recurring job has been removed
 	}
 
-	schedule, err := queue.DecodeSchedule(name, value)
+	recurring, err := queue.DecodeRecurringJob(name, value)
 	if err != nil {
 		return err
 	}
 
-	// Store a copy of the schedule that is moved forward by this run.
+	// Store a copy of the recurring job that is moved forward by this run.
 	ranAt := op.Enqueued
 	messageID := op.ID
-	afterRun := schedule.Moved(nextRunAt, ranAt, messageID)
-	b.pendingValues[rowKey] = queue.AppendSchedule(nil, afterRun)
+	afterRun := recurring.Moved(nextRunAt, ranAt, messageID)
+	b.pendingValues[rowKey] = queue.AppendRecurringJob(nil, afterRun)
 
 	// The new row, about as large as the old, stays in memory until the batch is written.
 	b.memoryBytes += int64(len(value))

@@ -11,7 +11,7 @@ import (
 func TestEveryFieldIsCopied(t *testing.T) {
 	text := []byte("t")
 	all := &Fields{Stamp: 1, ErrorClass: 1, Lease: 1, Died: 1, Next: 1, Back: 1, Position: 1, First: 1, Last: 1, Suspect: true,
-		Trace: text, Error: text, ErrorClassText: text, Schedule: text, Worker: text, Class: text,
+		Trace: text, Error: text, ErrorClassText: text, RecurringJob: text, Worker: text, Class: text,
 		GroupName: "g", GroupHash: HashGroup("g"), GroupLimit: 1, Holds: true, Key: "k",
 		Batch: 1, BatchResult: &BatchStatus{BatchName{"q", "b"}, 1, BatchClosed, 2, false, 12, 0, 3, 4, 5}}
 	decoded, err := DecodeFields(AppendFields(nil, all))

@@ -33,7 +33,7 @@ var opCases = []struct {
 	{"count", queue.Op{Kind: queue.KindCount, Queue: 7, ID: 3, Pri: 1, Count: 4, Due: 6}},
 
 	{"enqueue fields", queue.Op{Kind: queue.KindEnqueue, Queue: 7, ID: 1, Pri: 1024, Size: 3, Enqueued: 1700000000000,
-		More: &queue.Fields{Lease: 60000, Trace: []byte("t1"), Schedule: []byte("daily"), Next: 1700086400000}}},
+		More: &queue.Fields{Lease: 60000, Trace: []byte("t1"), RecurringJob: []byte("daily"), Next: 1700086400000}}},
 	{"release fields", queue.Op{Kind: queue.KindRelease, Queue: 7, ID: 3, Pri: 1, Count: 2, Due: 5, NewDue: 1700000000000, More: failed}},
 	{"count fields", queue.Op{Kind: queue.KindCount, Queue: 7, ID: 3, Pri: 1, Count: 4, More: failed}},
 	{"bury", queue.Op{Kind: queue.KindBury, Queue: 7, ID: 3, Pri: 1, Size: 200, Count: 4, Due: 6, Expire: 9, More: &queue.Fields{First: 1700000000,
@@ -44,12 +44,12 @@ var opCases = []struct {
 	{"discard", queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: 7, ID: 3, DiedAt: 99, ErrorClass: 5}},
 	{"settings", queue.Op{Kind: queue.KindSettings, Name: []byte("mail"), Value: []byte{1, 2}}},
 	{"settings gone", queue.Op{Kind: queue.KindSettings, Prefix: true, Name: []byte("mail.")}},
-	{"schedule", queue.Op{Kind: queue.KindSchedule, Name: []byte("daily"), Value: queue.AppendSchedule(nil, daily)}},
+	{"schedule", queue.Op{Kind: queue.KindRecurringJob, Name: []byte("daily"), Value: queue.AppendRecurringJob(nil, daily)}},
 	{"lease", queue.Op{Kind: queue.KindLease, ID: 3, Value: queue.AppendLease(nil, &queue.Lease{Queue: 7, Pri: 1, Due: 6, Receipt: 9, Earlier: 2,
 		Clock: 250, Deadline: 60000, Taken: 1700000000000, Tag: "t", Client: queue.Client{Address: "h:1", User: "u", Name: "n"}})}},
 	{"lease end", queue.Op{Kind: queue.KindLeaseEnd, ID: 3}},
 	{"lease clock", queue.Op{Kind: queue.KindLeaseClock, ID: 5000}},
-	{"schedule gone", queue.Op{Kind: queue.KindSchedule, Name: []byte("daily")}},
+	{"schedule gone", queue.Op{Kind: queue.KindRecurringJob, Name: []byte("daily")}},
 
 	{"release back", queue.Op{Kind: queue.KindRelease, Queue: 7, ID: 3, Pri: 1, Position: 9, Count: 2, Due: 5, NewDue: 6, More: &queue.Fields{Position: 300}}},
 	{"remove back", queue.Op{Kind: queue.KindRemove, Queue: 7, ID: 3, Pri: 1, Position: 300, Size: 200, Due: 6}},
@@ -91,7 +91,7 @@ var importBatch = queue.BatchName{Queue: "reports", Name: "import7"}
 
 var tenant = queue.HashGroup("tenant")
 
-var daily = &queue.Schedule{Name: "daily", Next: 1700000000000, Last: 1699913600000, LastID: 9, SkipMissed: true, Paused: true,
+var daily = &queue.RecurringJob{Name: "daily", Next: 1700000000000, Last: 1699913600000, LastID: 9, SkipMissed: true, Paused: true,
 	Queue: "mail", Line: "@daily", Flags: 4, Pri: 1024, TTL: 60000, Body: []byte("report")}
 
 // failed is what the record of a failure has beside the fixed fields.

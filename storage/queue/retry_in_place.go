@@ -171,16 +171,18 @@ func (ix *Index) describeRetry(fields *Fields, receipt uint64, next *NextRun) {
 	}
 }
 
-func (f *Fields) setRetriedReceipt(receipt uint64) { f.Schedule = strconv.AppendUint(nil, receipt, 10) }
+func (f *Fields) setRetriedReceipt(receipt uint64) {
+	f.RecurringJob = strconv.AppendUint(nil, receipt, 10)
+}
 
 // NoteRetriedReceipt remembers the receipt in op, if that ends a retry of another master, or from before a restart.
 func (ix *Index) NoteRetriedReceipt(op *Op) {
 	endsDelivery := op.Kind == KindRelease || op.Kind == KindRemove
-	if !endsDelivery || op.proposedLocally() || op.More == nil || len(op.More.Schedule) == 0 {
+	if !endsDelivery || op.proposedLocally() || op.More == nil || len(op.More.RecurringJob) == 0 {
 		return
 	}
 
-	if receipt, err := strconv.ParseUint(string(op.More.Schedule), 10, 64); err == nil {
+	if receipt, err := strconv.ParseUint(string(op.More.RecurringJob), 10, 64); err == nil {
 		ix.retried.add(receipt)
 	}
 }

@@ -59,7 +59,7 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		if _, err := cli.Parse(flags, args); err != nil {
 			return err
 		}
-		return listSchedules(ctx, server, *asJSON, cli.NewScreen(stdout, environ))
+		return listRecurringJobs(ctx, server, *asJSON, cli.NewScreen(stdout, environ))
 	case "add":
 		name, schedule, err := parseSchedule(flags, args)
 		if err != nil {
@@ -68,13 +68,13 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 
 		queue := flags.Lookup("queue").Value.String()
 		newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(queue)
-		return changeSchedule(ctx, server, action, name, schedule, *asJSON, stdout)
+		return changeRecurringJob(ctx, server, action, name, schedule, *asJSON, stdout)
 	case "remove", "run", "pause", "resume":
 		operands, err := cli.Parse(flags, args, "NAME")
 		if err != nil {
 			return err
 		}
-		return changeSchedule(ctx, server, action, operands[0], nil, *asJSON, stdout)
+		return changeRecurringJob(ctx, server, action, operands[0], nil, *asJSON, stdout)
 	case "-h", "-help", "--help":
 		_, _, err := parseSchedule(flags, []string{action}) // add has all the flags
 		return err
@@ -86,16 +86,16 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		"cron: unknown action %q: use list, add, remove, run, pause or resume (qserver cron -help)", action)
 }
 
-// maxScheduleBody is the server's limit for the body of a recurring job.
-const maxScheduleBody = 64 << 10
+// maxRecurringJobBody is the server's limit for the body of a recurring job.
+const maxRecurringJobBody = 64 << 10
 
 // parseSchedule parses the arguments of qserver cron add into the API's request for a recurring job.
 //
 // Names and bodies may contain bytes that JSON cannot carry. The request therefore has the queue's name URL-escaped in
 // the field Escaped, and the body in the field Base64. The job's name is returned separately, for use in the URL.
-func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apitypes.Schedule, err error) {
+func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apitypes.RecurringJob, err error) {
 	flags = flags.Group("Flags for add, which requires -queue and either -body or -body-file")
-	schedule = new(apitypes.Schedule)
+	schedule = new(apitypes.RecurringJob)
 	var ttl time.Duration
 	queue := flags.String("queue", "QUEUE", "", "destination queue")
 	flags.Func("body", "TEXT", "", "message body", func(text string) error {
@@ -118,7 +118,7 @@ func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apit
 	name = operands[0]
 	cronExpression := operands[1]
 
-	if err := checkScheduleFlags(schedule, *queue, *bodyFile); err != nil {
+	if err := checkRecurringJobFlags(schedule, *queue, *bodyFile); err != nil {
 		return "", nil, err
 	}
 
@@ -126,7 +126,7 @@ func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apit
 	schedule.Line = cronExpression
 	schedule.TTLMS = ttl.Milliseconds()
 	if *bodyFile != "" {
-		schedule.Base64, err = readScheduleBody(*bodyFile)
+		schedule.Base64, err = readRecurringJobBody(*bodyFile)
 		if err != nil {
 			return "", nil, err
 		}
@@ -134,8 +134,9 @@ func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apit
 	return name, schedule, nil
 }
 
-// checkScheduleFlags returns a usage error if a flag of qserver cron add is missing, invalid or excluded by another.
-func checkScheduleFlags(schedule *apitypes.Schedule, queue, bodyFile string) error {
+// checkRecurringJobFlags returns a usage error if a flag of qserver cron add is missing, invalid or excluded by
+// another.
+func checkRecurringJobFlags(schedule *apitypes.RecurringJob, queue, bodyFile string) error {
 	hasBody := schedule.Base64 != nil
 	hasBodyFile := bodyFile != ""
 
@@ -152,9 +153,9 @@ func checkScheduleFlags(schedule *apitypes.Schedule, queue, bodyFile string) err
 	return nil
 }
 
-// readScheduleBody reads the file of -body-file, and gives any error its exit code.
-func readScheduleBody(path string) ([]byte, error) {
-	body, err := textfile.ReadBytes(path, maxScheduleBody)
+// readRecurringJobBody reads the file of -body-file, and gives any error its exit code.
+func readRecurringJobBody(path string) ([]byte, error) {
+	body, err := textfile.ReadBytes(path, maxRecurringJobBody)
 	if _, tooLarge := errors.AsType[textfile.TooLargeError](err); tooLarge {
 		return nil, cli.WithCode(cli.ExitNotDone, err) // as when the server refuses the body
 	}
@@ -165,13 +166,13 @@ func readScheduleBody(path string) ([]byte, error) {
 	return body, nil
 }
 
-// changeSchedule performs an action on the named recurring job and prints the result. definition is nil unless the
+// changeRecurringJob performs an action on the named recurring job and prints the result. definition is nil unless the
 // action is "add".
-func changeSchedule(
-	ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule,
+func changeRecurringJob(
+	ctx context.Context, server *remote.Server, action, name string, definition *apitypes.RecurringJob,
 	asJSON bool, stdout io.Writer,
 ) error {
-	raw, err := sendScheduleAction(ctx, server, action, name, definition)
+	raw, err := sendRecurringJobAction(ctx, server, action, name, definition)
 	if err != nil {
 		return err
 	}
@@ -180,21 +181,21 @@ func changeSchedule(
 	}
 
 	var response struct {
-		apitypes.Schedule
+		apitypes.RecurringJob
 		ID uint64 `json:"id"` // of the message that run has enqueued
 	}
 	if err := json.Unmarshal(raw, &response); err != nil {
 		return err
 	}
 
-	outcome := scheduleOutcomeText(action, name, &response.Schedule, response.ID)
+	outcome := recurringJobOutcomeText(action, name, &response.RecurringJob, response.ID)
 	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), outcome)
 	return err
 }
 
-// sendScheduleAction sends the request for an action on the named recurring job, and returns the response.
-func sendScheduleAction(
-	ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule,
+// sendRecurringJobAction sends the request for an action on the named recurring job, and returns the response.
+func sendRecurringJobAction(
+	ctx context.Context, server *remote.Server, action, name string, definition *apitypes.RecurringJob,
 ) (json.RawMessage, error) {
 	path := cronPath + "/" + url.PathEscape(name)
 
@@ -208,8 +209,8 @@ func sendScheduleAction(
 	}
 }
 
-// scheduleOutcomeText describes the named recurring job after an action, as in "is paused".
-func scheduleOutcomeText(action, name string, schedule *apitypes.Schedule, enqueuedID uint64) string {
+// recurringJobOutcomeText describes the named recurring job after an action, as in "is paused".
+func recurringJobOutcomeText(action, name string, schedule *apitypes.RecurringJob, enqueuedID uint64) string {
 	switch {
 	case action == "remove":
 		return "is removed"
@@ -226,13 +227,13 @@ func scheduleOutcomeText(action, name string, schedule *apitypes.Schedule, enque
 	}
 }
 
-// listSchedules implements qserver cron list, which prints each recurring job with its next and last run.
-func listSchedules(ctx context.Context, server *remote.Server, asJSON bool, screen cli.Screen) error {
+// listRecurringJobs implements qserver cron list, which prints each recurring job with its next and last run.
+func listRecurringJobs(ctx context.Context, server *remote.Server, asJSON bool, screen cli.Screen) error {
 	if asJSON {
 		return printListJSON(ctx, server, cronPath, "schedules", screen)
 	}
 
-	schedules, err := fetchList[apitypes.Schedule](ctx, server, cronPath, "schedules")
+	schedules, err := fetchList[apitypes.RecurringJob](ctx, server, cronPath, "schedules")
 	if err != nil {
 		return err
 	}
@@ -243,22 +244,22 @@ func listSchedules(ctx context.Context, server *remote.Server, asJSON bool, scre
 
 	table := cli.NewTable("name", "queue", "next", "last", "times")
 	for _, schedule := range schedules {
-		table.Row(scheduleRow(schedule)...)
+		table.Row(recurringJobRow(schedule)...)
 	}
 	if err := table.Write(screen); err != nil {
 		return err
 	}
 
 	note := ""
-	if slices.ContainsFunc(schedules, func(job apitypes.Schedule) bool { return job.LegacyDays }) {
+	if slices.ContainsFunc(schedules, func(job apitypes.RecurringJob) bool { return job.LegacyDays }) {
 		note = legacyDaysNote
 	}
 	_, err = io.WriteString(screen, note)
 	return err
 }
 
-// scheduleRow returns the cells of one recurring job for listSchedules.
-func scheduleRow(schedule apitypes.Schedule) []string {
+// recurringJobRow returns the cells of one recurring job for listRecurringJobs.
+func recurringJobRow(schedule apitypes.RecurringJob) []string {
 	next := clockText(schedule.Next)
 	if schedule.Paused != nil && *schedule.Paused {
 		next = "paused"

@@ -115,7 +115,7 @@ func (b *bulkRequest) peekCommandLine(queue string) string {
 
 // hintRecurringMatches names the recurring jobs, of any queue, that would enqueue the text of -search again.
 func (b *bulkRequest) hintRecurringMatches(ctx context.Context, server *remote.Server, stderr io.Writer) {
-	schedules, err := fetchList[apitypes.Schedule](ctx, server, cronPath, "schedules")
+	schedules, err := fetchList[apitypes.RecurringJob](ctx, server, cronPath, "schedules")
 	if err != nil {
 		fmt.Fprintf(stderr, "cannot search the recurring jobs: %s\n", cli.Printable(err.Error()))
 		return

@@ -78,8 +78,8 @@ func writeDeadLetters(write func(queue.Op, string) uint64) {
 	v := settings.Values{Has: settings.HasMaxDeliveries | settings.HasPause, MaxDeliveries: 3}
 	write(queue.Op{Kind: queue.KindSettings, Prefix: true, Name: []byte("ma"), Value: settings.Append(nil, &v)}, "")
 	write(queue.Op{Kind: queue.KindSettings, Name: []byte("mail")}, "")
-	write(queue.Op{Kind: queue.KindSchedule, Name: []byte("report"), Value: queue.AppendSchedule(nil, &queue.Schedule{Queue: "mail", Line: "@daily"})}, "")
-	write(queue.Op{Kind: queue.KindSchedule, Name: []byte("report")}, "")
+	write(queue.Op{Kind: queue.KindRecurringJob, Name: []byte("report"), Value: queue.AppendRecurringJob(nil, &queue.RecurringJob{Queue: "mail", Line: "@daily"})}, "")
+	write(queue.Op{Kind: queue.KindRecurringJob, Name: []byte("report")}, "")
 }
 
 func TestUlogOutputOfDeadLetters(t *testing.T) {

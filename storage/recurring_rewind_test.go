@@ -23,7 +23,7 @@ func TestScheduleResumesAfterClockWasAhead(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
 				time.Sleep(2 * time.Hour)
-				setSchedule(t, open(t, dir, storage.Options{}), storage.Schedule{Line: tt.line})
+				setSchedule(t, open(t, dir, storage.Options{}), storage.RecurringJob{Line: tt.line})
 			})
 			var log bytes.Buffer
 			synctest.Test(t, func(t *testing.T) { // begins at midnight again
@@ -46,7 +46,7 @@ func TestScheduleIsNotRepeatedAfterClockWasBehind(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
 				time.Sleep(time.Until(today))
-				setSchedule(t, open(t, dir, storage.Options{}), storage.Schedule{Line: line})
+				setSchedule(t, open(t, dir, storage.Options{}), storage.RecurringJob{Line: line})
 			})
 			synctest.Test(t, func(t *testing.T) {
 				open(t, dir, storage.Options{})

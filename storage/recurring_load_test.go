@@ -16,21 +16,21 @@ import (
 	"qserver/storage/settings"
 )
 
-const largeJob = 64 << 10 // bytes, the most that a schedule takes
+const largeJob = 64 << 10 // bytes, the most that a recurring job takes
 
-// Schedules that were set with small messages can't take more memory later than the server has.
+// RecurringJobs that were set with small messages can't take more memory later than the server has.
 func TestScheduleGrowsWithinMemory(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{Memory: 1 << 20})
 	var err error
 	for _, size := range []int{1, largeJob} {
 		for i := 0; i < 100 && err == nil; i++ {
-			err = s.SetSchedule(storage.Schedule{Name: fmt.Sprint("job", i), Queue: "q", Line: "@yearly", Body: make([]byte, size)})
+			err = s.SetRecurringJob(storage.RecurringJob{Name: fmt.Sprint("job", i), Queue: "q", Line: "@yearly", Body: make([]byte, size)})
 		}
 	}
 	if !errors.Is(err, storage.ErrNoMemory) {
 		t.Errorf("100 messages of 64 KiB in 1 MiB of memory: %v", err)
 	}
-	if err := s.SetSchedule(storage.Schedule{Name: "job0", Queue: "q", Line: "@daily"}); err != nil {
+	if err := s.SetRecurringJob(storage.RecurringJob{Name: "job0", Queue: "q", Line: "@daily"}); err != nil {
 		t.Errorf("a schedule gets a smaller message: %v", err)
 	}
 }
@@ -41,7 +41,7 @@ func TestSchedulesWriteInSteps(t *testing.T) {
 		dir, fs := filepath.Join(t.TempDir(), "data"), faultfs.New()
 		s := open(t, dir, storage.Options{FS: rooted{fs, dir}, SegmentBytes: 32 << 20})
 		for i := range 100 {
-			setSchedule(t, s, storage.Schedule{Name: fmt.Sprint("job", i), Line: "* * * * *", Body: make([]byte, largeJob)})
+			setSchedule(t, s, storage.RecurringJob{Name: fmt.Sprint("job", i), Line: "* * * * *", Body: make([]byte, largeJob)})
 		}
 		before := fs.Len()
 		time.Sleep(time.Minute)
@@ -77,7 +77,7 @@ func TestScheduleOfPausedQueueIsLoggedOnce(t *testing.T) {
 		if err := s.ChangeSettings(settings.Scope{Name: "q"}, pause); err != nil {
 			t.Fatal(err)
 		}
-		setSchedule(t, s, storage.Schedule{Line: "every 1s"})
+		setSchedule(t, s, storage.RecurringJob{Line: "every 1s"})
 		time.Sleep(time.Minute + time.Second/2)
 		synctest.Wait()
 		if n := strings.Count(log.String(), "recurring job skipped"); n != 1 {

@@ -27,7 +27,7 @@ func TestScheduler(t *testing.T) {
 		count = testmode.Size[uint64](3, 1)
 	}
 	for seed := first; seed < first+count; seed++ {
-		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runSchedule(t, seed, steps) }) }) {
+		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runRecurringJob(t, seed, steps) }) }) {
 			t.Logf("to replay: QSERVER_TEST_SEED=%d go test ./replication/cluster -short=%v "+
 				"-run '^TestScheduler$' -cluster.schedules 1 -count 50 -failfast",
 				seed, testmode.Reduced())
@@ -43,7 +43,7 @@ type schedule struct {
 	setAside bool // once per run: a second lost disk could be a lost majority
 }
 
-func runSchedule(t *testing.T, seed uint64, steps int) {
+func runRecurringJob(t *testing.T, seed uint64, steps int) {
 	seeds := rand.New(rand.NewPCG(seed, 1))
 	fork := func() *rand.Rand { return rand.New(rand.NewPCG(seeds.Uint64(), 0)) } // so that the course of a run does not change later choices
 	s := &schedule{messages: &scheduler{rng: fork(), counts: make(map[string]int)}}

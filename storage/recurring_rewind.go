@@ -8,23 +8,23 @@ import (
 	"qserver/storage/queue"
 )
 
-// scheduleRewinder corrects schedules whose next run is far in the future because it was planned while the clock was
-// ahead. Only scheduleLoop uses it, so it has no lock.
-type scheduleRewinder struct {
+// recurringJobRewinder corrects recurring jobs whose next run is far in the future because it was planned while the
+// clock was ahead. Only recurringJobLoop uses it, so it has no lock.
+type recurringJobRewinder struct {
 	checked time.Time // zero: never
 	epoch   uint64    // at that check
 }
 
-// check handles recurring jobs that would run late after the clock was set back: see rewindSchedules. It also acts
+// check handles recurring jobs that would run late after the clock was set back: see rewindRecurringJobs. It also acts
 // after a start or a promotion, because the runs may have been planned by a clock that was ahead. After an error, the
 // next call tries again.
-func (r *scheduleRewinder) check(sess *Session) {
+func (r *recurringJobRewinder) check(sess *Session) {
 	isSlave := sess.store.Master() != ""
 	if isSlave || !sess.store.wall.Trusted() {
 		return
 	}
 
-	current := scheduleRewinder{checked: sess.Now()}
+	current := recurringJobRewinder{checked: sess.Now()}
 	if epochs := sess.store.Epochs(); len(epochs) > 0 {
 		current.epoch = epochs[len(epochs)-1].Number
 	}
@@ -33,49 +33,49 @@ func (r *scheduleRewinder) check(sess *Session) {
 	promoted := current.epoch != r.epoch
 	clockWentBack := current.checked.Before(r.checked)
 	if firstCheck || promoted || clockWentBack {
-		if err := sess.rewindSchedules(current.checked); err != nil {
+		if err := sess.rewindRecurringJobs(current.checked); err != nil {
 			return
 		}
 	}
 	*r = current // what the next call compares with
 }
 
-// rewindSchedules handles the recurring jobs whose next run was planned before the clock was set back, and would
+// rewindRecurringJobs handles the recurring jobs whose next run was planned before the clock was set back, and would
 // therefore come late. The caller must commit.
 //
 // Planning a job again from now may repeat runs. Spec.TooFar decides whether that risk is worth taking. Any other
 // late job keeps its planned time, and gets a warning in the log.
-func (sess *Session) rewindSchedules(now time.Time) error {
+func (sess *Session) rewindRecurringJobs(now time.Time) error {
 	sess.store.indexMu.Lock()
-	all := sess.store.ix.Schedules()
+	all := sess.store.ix.RecurringJobs()
 	sess.store.indexMu.Unlock()
 
-	var leftLate []*queue.Schedule
-	for _, schedule := range all {
-		spec, err := cron.ParseStored(schedule.Line)
-		if err != nil { // runSchedule reports it
+	var leftLate []*queue.RecurringJob
+	for _, recurring := range all {
+		spec, err := cron.ParseStored(recurring.Line)
+		if err != nil { // runRecurringJob reports it
 			continue
 		}
 
-		planned := timeFromUnixMilli(schedule.Next)
+		planned := timeFromUnixMilli(recurring.Next)
 		if !plannedBeforeClockSetBack(spec, planned, now) {
 			continue
 		}
 
 		if !spec.TooFar(planned, now) {
-			leftLate = append(leftLate, schedule)
+			leftLate = append(leftLate, recurring)
 			continue
 		}
 
-		if err := sess.rewindScheduleTo(schedule, spec.Next(now)); err != nil {
+		if err := sess.rewindRecurringJobTo(recurring, spec.Next(now)); err != nil {
 			return err
 		}
 	}
 
 	// Warn last: after an error above, the caller tries again, which would repeat the warnings.
-	for _, schedule := range leftLate {
+	for _, recurring := range leftLate {
 		sess.store.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
-			"schedule", schedule.Name, "next", timeFromUnixMilli(schedule.Next))
+			"schedule", recurring.Name, "next", timeFromUnixMilli(recurring.Next))
 	}
 	return nil
 }
@@ -87,21 +87,21 @@ func plannedBeforeClockSetBack(spec cron.Spec, planned, now time.Time) bool {
 	return !latest.IsZero() && planned.After(latest)
 }
 
-// rewindScheduleTo moves the next run of a recurring job back to next, and warns about it.
-func (sess *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) error {
-	planned := timeFromUnixMilli(schedule.Next)
-	rewound := *schedule
+// rewindRecurringJobTo moves the next run of a recurring job back to next, and warns about it.
+func (sess *Session) rewindRecurringJobTo(recurring *queue.RecurringJob, next time.Time) error {
+	planned := timeFromUnixMilli(recurring.Next)
+	rewound := *recurring
 	rewound.Next = unixMilliOrZero(next)
 
-	stored, err := sess.replaceSchedule(schedule.Name, schedule, &rewound)
+	stored, err := sess.replaceRecurringJob(recurring.Name, recurring, &rewound)
 	if err != nil {
 		return err
 	}
 	if !stored {
-		return errScheduleChanged
+		return errRecurringJobChanged
 	}
 
 	sess.store.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
-		"schedule", schedule.Name, "planned", planned, "next", timeFromUnixMilli(rewound.Next))
+		"schedule", recurring.Name, "planned", planned, "next", timeFromUnixMilli(rewound.Next))
 	return nil
 }

@@ -13,8 +13,8 @@ func TestUlogShowsScheduleAsWritten(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	op := queue.Op{Kind: queue.KindSchedule, Value: queue.AppendSchedule(nil, &queue.Schedule{Line: spec.Stored()})}
-	if got := describeSchedule(&op); got != line {
+	op := queue.Op{Kind: queue.KindRecurringJob, Value: queue.AppendRecurringJob(nil, &queue.RecurringJob{Line: spec.Stored()})}
+	if got := describeRecurringJob(&op); got != line {
 		t.Errorf("got %q, want %q", got, line)
 	}
 }

@@ -25,10 +25,10 @@ func TestStoredScheduleKeepsItsDayRule(t *testing.T) {
 			must(s.Close())
 			s, err = Open(dir, Options{})
 			must(err)
-			v := s.Schedules()[0]
+			v := s.RecurringJobs()[0]
 			spec, err := v.Spec()
 			must(err)
-			_, planned, err := planRun(s.schedule("job"), v.Next)
+			_, planned, err := planRun(s.recurring("job"), v.Next)
 			must(err)
 			got := v.Next.UTC().Format("Jan 2, ") + timeFromUnixMilli(planned).UTC().Format("Jan 2")
 			if v.Line != line || v.LegacyDays != legacy || got != want || unixMilliOrZero(spec.Next(v.Next)) != planned {
@@ -36,13 +36,13 @@ func TestStoredScheduleKeepsItsDayRule(t *testing.T) {
 			}
 		}
 
-		must(s.changeSchedule("job", func(*queue.Schedule) (*queue.Schedule, error) { // the record that release d43d003 writes
-			return &queue.Schedule{Name: "job", Queue: "q", Line: line, Paused: true}, nil
+		must(s.changeRecurringJob("job", func(*queue.RecurringJob) (*queue.RecurringJob, error) { // the record that release d43d003 writes
+			return &queue.RecurringJob{Name: "job", Queue: "q", Line: line, Paused: true}, nil
 		}))
-		must(s.PauseSchedule("job", false))
+		must(s.PauseRecurringJob("job", false))
 		afterRestart(true, "Jan 1, Jan 2")
 
-		must(s.SetSchedule(Schedule{Name: "job", Queue: "q", Line: line}))
+		must(s.SetRecurringJob(RecurringJob{Name: "job", Queue: "q", Line: line}))
 		afterRestart(false, "Jan 2, Feb 6")
 	})
 }

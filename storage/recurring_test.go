@@ -19,7 +19,7 @@ import (
 
 // The clock of a bubble begins at midnight UTC, on 1 January 2000.
 
-func setSchedule(t *testing.T, s *storage.Store, v storage.Schedule) {
+func setSchedule(t *testing.T, s *storage.Store, v storage.RecurringJob) {
 	t.Helper()
 	if v.Name == "" {
 		v.Name = "report"
@@ -27,7 +27,7 @@ func setSchedule(t *testing.T, s *storage.Store, v storage.Schedule) {
 	if v.Queue == "" {
 		v.Queue = "q"
 	}
-	if err := s.SetSchedule(v); err != nil {
+	if err := s.SetRecurringJob(v); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -59,7 +59,7 @@ func wantRuns(t *testing.T, s *storage.Store, want ...string) {
 func wantNext(t *testing.T, s *storage.Store, want string) {
 	t.Helper()
 	got := "none"
-	for _, v := range s.Schedules() {
+	for _, v := range s.RecurringJobs() {
 		got = "never"
 		if !v.Next.IsZero() {
 			got = v.Next.UTC().Format("15:04:05")
@@ -73,7 +73,7 @@ func wantNext(t *testing.T, s *storage.Store, want string) {
 func TestScheduleEnqueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), storage.Options{})
-		setSchedule(t, s, storage.Schedule{Line: "*/2 * * * *", Body: []byte("report"), Flags: 4, Priority: 7, TTL: time.Hour})
+		setSchedule(t, s, storage.RecurringJob{Line: "*/2 * * * *", Body: []byte("report"), Flags: 4, Priority: 7, TTL: time.Hour})
 		time.Sleep(5 * time.Minute)
 		c := s.NewSession()
 		defer c.Close()
@@ -81,12 +81,12 @@ func TestScheduleEnqueues(t *testing.T) {
 		if string(d.Body) != "report" || d.Flags != 4 {
 			t.Errorf("got %q with flags %d", d.Body, d.Flags)
 		}
-		v := s.Schedules()[0]
+		v := s.RecurringJobs()[0]
 		if v.LastID != d.ID+1 || v.Last.UTC().Format("15:04:05") != "00:04:00" {
 			t.Errorf("last run at %v with message %d; the first message is %d", v.Last, v.LastID, d.ID)
 		}
 		wantNext(t, s, "00:06:00")
-		if err := s.RemoveSchedule("report"); err != nil {
+		if err := s.RemoveRecurringJob("report"); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Minute)
@@ -110,7 +110,7 @@ func TestScheduleOverClockChange(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(tt.day))
 			s := open(t, t.TempDir(), storage.Options{})
-			setSchedule(t, s, storage.Schedule{Line: "30 2 * * * Europe/Berlin"})
+			setSchedule(t, s, storage.RecurringJob{Line: "30 2 * * * Europe/Berlin"})
 			time.Sleep(4 * time.Hour)
 			wantRuns(t, s, tt.want)
 		})
@@ -140,7 +140,7 @@ func TestScheduleMissed(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				dir := t.TempDir()
 				s := open(t, dir, storage.Options{})
-				setSchedule(t, s, storage.Schedule{Line: tt.line, SkipMissed: tt.skip})
+				setSchedule(t, s, storage.RecurringJob{Line: tt.line, SkipMissed: tt.skip})
 				if err := s.Close(); err != nil {
 					t.Fatal(err)
 				}
@@ -159,7 +159,7 @@ func TestScheduleClockSetBack(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, dir, storage.Options{})
-		setSchedule(t, s, storage.Schedule{Line: "*/5 * * * *"})
+		setSchedule(t, s, storage.RecurringJob{Line: "*/5 * * * *"})
 		time.Sleep(12 * time.Minute)
 		wantRuns(t, s, "00:05:00", "00:10:00")
 	})
@@ -190,7 +190,7 @@ func killSchedule(t *testing.T, n int) (killed bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	setSchedule(t, s, storage.Schedule{Line: "* * * * *"})
+	setSchedule(t, s, storage.RecurringJob{Line: "* * * * *"})
 	fs.Inject(func(faultfs.Op) error {
 		if n--; n < 0 {
 			return errors.New("killed")
@@ -218,7 +218,7 @@ func TestScheduleMovesOnWithoutItsMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		s := open(t, dir, storage.Options{})
-		setSchedule(t, s, storage.Schedule{Line: "* * * * *"})
+		setSchedule(t, s, storage.RecurringJob{Line: "* * * * *"})
 		time.Sleep(time.Minute + time.Millisecond)
 		wantRuns(t, s, "00:01:00")
 		if err := s.Checkpoint(t.Context()); err != nil {
@@ -237,17 +237,17 @@ func TestScheduleMovesOnWithoutItsMessage(t *testing.T) {
 func TestScheduleFailover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		master, slave := open(t, t.TempDir(), storage.Options{}), openSlave(t, t.TempDir(), storage.Options{})
-		setSchedule(t, master, storage.Schedule{Line: "* * * * *"})
-		setSchedule(t, master, storage.Schedule{Name: "gone", Line: "* * * * *"})
-		if err := master.RemoveSchedule("gone"); err != nil {
+		setSchedule(t, master, storage.RecurringJob{Line: "* * * * *"})
+		setSchedule(t, master, storage.RecurringJob{Name: "gone", Line: "* * * * *"})
+		if err := master.RemoveRecurringJob("gone"); err != nil {
 			t.Fatal(err)
 		}
 		pass(150 * time.Second)
 		ship(t, master, slave, 1<<20)
-		if got, want := fmt.Sprint(slave.Schedules()), fmt.Sprint(master.Schedules()); got != want {
+		if got, want := fmt.Sprint(slave.RecurringJobs()), fmt.Sprint(master.RecurringJobs()); got != want {
 			t.Errorf("slave has %s\nmaster    %s", got, want)
 		}
-		if err := slave.SetSchedule(storage.Schedule{Name: "x", Queue: "q", Line: "@daily"}); !errors.Is(err, storage.ErrReadOnly) {
+		if err := slave.SetRecurringJob(storage.RecurringJob{Name: "x", Queue: "q", Line: "@daily"}); !errors.Is(err, storage.ErrReadOnly) {
 			t.Errorf("a new schedule on a slave: %v", err)
 		}
 		if err := master.StepDown(testMaster); err != nil {
@@ -269,7 +269,7 @@ func TestScheduleFailover(t *testing.T) {
 func TestScheduleOfPausedQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), storage.Options{})
-		setSchedule(t, s, storage.Schedule{Line: "* * * * *"})
+		setSchedule(t, s, storage.RecurringJob{Line: "* * * * *"})
 		pause := func(paused bool) {
 			err := s.ChangeSettings(settings.Scope{Name: "q"}, func(v *settings.Values) error {
 				v.Has |= settings.HasPause
@@ -283,10 +283,10 @@ func TestScheduleOfPausedQueue(t *testing.T) {
 		time.Sleep(90 * time.Second)
 		pause(true)
 		time.Sleep(time.Minute)
-		if v := s.Schedules()[0]; v.LastID != 0 || v.Last.Minute() != 2 {
+		if v := s.RecurringJobs()[0]; v.LastID != 0 || v.Last.Minute() != 2 {
 			t.Errorf("after a run that the queue refused: %+v", v)
 		}
-		if _, err := s.RunSchedule("report"); !errors.Is(err, storage.ErrNotStored) {
+		if _, err := s.RunRecurringJob("report"); !errors.Is(err, storage.ErrNotStored) {
 			t.Errorf("run now: %v", err)
 		}
 		pause(false)
@@ -298,27 +298,27 @@ func TestScheduleOfPausedQueue(t *testing.T) {
 func TestSchedulePauseAndRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), storage.Options{})
-		setSchedule(t, s, storage.Schedule{Line: "every 90s"})
+		setSchedule(t, s, storage.RecurringJob{Line: "every 90s"})
 		time.Sleep(time.Minute)
-		setSchedule(t, s, storage.Schedule{Line: "every 90s", Body: []byte("new")}) // does not begin anew
+		setSchedule(t, s, storage.RecurringJob{Line: "every 90s", Body: []byte("new")}) // does not begin anew
 		wantNext(t, s, "00:01:30")
-		if id, err := s.RunSchedule("report"); id == 0 || err != nil {
+		if id, err := s.RunRecurringJob("report"); id == 0 || err != nil {
 			t.Fatalf("RunSchedule(report): got %d, %v, want an ID", id, err)
 		}
 		wantNext(t, s, "00:01:30")
 		time.Sleep(time.Minute)
-		if err := s.PauseSchedule("report", true); err != nil {
+		if err := s.PauseRecurringJob("report", true); err != nil {
 			t.Fatal(err)
 		}
 		wantNext(t, s, "never")
 		time.Sleep(10 * time.Minute)
-		if err := s.PauseSchedule("report", false); err != nil {
+		if err := s.PauseRecurringJob("report", false); err != nil {
 			t.Fatal(err)
 		}
 		wantNext(t, s, "00:13:30")
 		time.Sleep(2 * time.Minute)
 		wantRuns(t, s, "00:01:00", "00:01:30", "00:13:30")
-		for _, err := range []error{s.PauseSchedule("none", true), s.RemoveSchedule("none")} {
+		for _, err := range []error{s.PauseRecurringJob("none", true), s.RemoveRecurringJob("none")} {
 			if !errors.Is(err, storage.ErrNotFound) {
 				t.Errorf("no such schedule: %v", err)
 			}
@@ -329,22 +329,22 @@ func TestSchedulePauseAndRun(t *testing.T) {
 func TestSetScheduleRefuses(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
 	for _, tt := range []struct {
-		v    storage.Schedule
+		v    storage.RecurringJob
 		want string
 	}{
-		{storage.Schedule{Queue: "q", Line: "@daily"}, `its name is "": a name must have 1 to`},
-		{storage.Schedule{Name: "two words", Queue: "q", Line: "@daily"}, `its name is "two words"`},
-		{storage.Schedule{Name: "a", Line: "@daily"}, `its queue is "": a name must have 1 to`},
-		{storage.Schedule{Name: "a", Queue: "q", Line: "daily"}, "not a valid schedule"},
-		{storage.Schedule{Name: "a", Queue: "q", Line: "at 1999-01-01T00:00:00Z"}, "has no future run"},
-		{storage.Schedule{Name: "a", Queue: "q", Line: "@daily", Body: make([]byte, 64<<10+1)}, "65537 bytes"},
-		{storage.Schedule{Name: "a", Queue: "q", Line: "@daily", TTL: -1}, "non-negative"},
+		{storage.RecurringJob{Queue: "q", Line: "@daily"}, `its name is "": a name must have 1 to`},
+		{storage.RecurringJob{Name: "two words", Queue: "q", Line: "@daily"}, `its name is "two words"`},
+		{storage.RecurringJob{Name: "a", Line: "@daily"}, `its queue is "": a name must have 1 to`},
+		{storage.RecurringJob{Name: "a", Queue: "q", Line: "daily"}, "not a valid schedule"},
+		{storage.RecurringJob{Name: "a", Queue: "q", Line: "at 1999-01-01T00:00:00Z"}, "has no future run"},
+		{storage.RecurringJob{Name: "a", Queue: "q", Line: "@daily", Body: make([]byte, 64<<10+1)}, "65537 bytes"},
+		{storage.RecurringJob{Name: "a", Queue: "q", Line: "@daily", TTL: -1}, "non-negative"},
 	} {
-		if err := s.SetSchedule(tt.v); !errors.Is(err, storage.ErrBadSchedule) || !strings.Contains(err.Error(), tt.want) {
+		if err := s.SetRecurringJob(tt.v); !errors.Is(err, storage.ErrBadRecurringJob) || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%+v: %v, want %q", tt.v.Line, err, tt.want)
 		}
 	}
-	if n := len(s.Schedules()); n != 0 {
+	if n := len(s.RecurringJobs()); n != 0 {
 		t.Errorf("%d schedules", n)
 	}
 }
@@ -357,15 +357,15 @@ func TestScheduleObeysTheLimitsOfMessages(t *testing.T) {
 		}
 		return nil
 	}})
-	tooLarge := storage.Schedule{Name: "a", Queue: "q", Line: "@daily", Body: make([]byte, 1001)}
-	if err := s.SetSchedule(tooLarge); !errors.Is(err, storage.ErrTooLarge) {
+	tooLarge := storage.RecurringJob{Name: "a", Queue: "q", Line: "@daily", Body: make([]byte, 1001)}
+	if err := s.SetRecurringJob(tooLarge); !errors.Is(err, storage.ErrTooLarge) {
 		t.Errorf("a body above MaxItemSize: got %v, want %v", err, storage.ErrTooLarge)
 	}
-	badQueue := storage.Schedule{Name: "a", Queue: "a/b", Line: "@daily"}
-	if err := s.SetSchedule(badQueue); !errors.Is(err, storage.ErrBadSchedule) || !strings.Contains(err.Error(), errName.Error()) {
+	badQueue := storage.RecurringJob{Name: "a", Queue: "a/b", Line: "@daily"}
+	if err := s.SetRecurringJob(badQueue); !errors.Is(err, storage.ErrBadRecurringJob) || !strings.Contains(err.Error(), errName.Error()) {
 		t.Errorf("a refused queue name: got %v, want %v", err, errName)
 	}
-	if n := len(s.Schedules()); n != 0 {
+	if n := len(s.RecurringJobs()); n != 0 {
 		t.Errorf("%d schedules were stored", n)
 	}
 }
