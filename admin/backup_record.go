@@ -12,7 +12,7 @@ import (
 	"qserver/admin/journal"
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // backupRecord remembers when the last complete backup ended. A journal takes that time to the replicas. A file keeps
@@ -81,11 +81,11 @@ func (b *backupRecord) set(at time.Time) error {
 
 	entry := stamp.entry()
 	b.journal.Add(entry)
-	return folder.WriteFile(b.path, entry.Value)
+	return datadir.WriteFile(b.path, entry.Value)
 }
 
 // LastBackup returns when the last complete backup of this server, its master or its cluster ended. It returns the zero
-// time if there has been none, before Attach, and without a Folder.
+// time if there has been none, before Attach, and without a DataDir.
 func (s *Server) LastBackup() time.Time {
 	backend := s.attached.Load()
 	if backend == nil || backend.lastBackup == nil {

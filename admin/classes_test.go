@@ -285,7 +285,7 @@ func TestFailingJobClassOutlastsItsIdleQueue(t *testing.T) {
 
 func TestMarkDividesClassFigures(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.server = &admin.Server{Folder: s.TempDir()}
+		s.server = &admin.Server{DataDir: s.TempDir()}
 		s.server.Attach(s.store)
 		defer s.server.Close()
 		run := func(d time.Duration) {

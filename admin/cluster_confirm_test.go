@@ -40,7 +40,7 @@ func TestConfirmationByAnOldOrMissingLeader(t *testing.T) {
 		{"a read on a leader without a majority", "GET", read, answeringLeader{leads: true}, 204},
 	} {
 		s := &admin.Server{
-			Accounts: users{"ann": "all=*"}, Cluster: &tt.cluster, Folder: t.TempDir(),
+			Accounts: users{"ann": "all=*"}, Cluster: &tt.cluster, DataDir: t.TempDir(),
 			Endpoints: map[string]http.Handler{change: done, read: done},
 		}
 		request := httptest.NewRequest(tt.method, "http://localhost"+tt.path, nil)

@@ -97,7 +97,7 @@ func newSessionNode(t *testing.T, accounts admin.Accounts, leader *sessionNode) 
 // open starts the node with an empty store.
 func (n *sessionNode) open(t *testing.T, accounts admin.Accounts, sessions *admin.Sessions) {
 	n.store = &replicaStore{quietStore: &quietStore{fakeStore: newStore()}, leads: n.leader == nil, journals: map[string][]journal.Entry{}}
-	s := &admin.Server{Accounts: accounts, Cluster: n, Folder: t.TempDir(), Sessions: sessions}
+	s := &admin.Server{Accounts: accounts, Cluster: n, DataDir: t.TempDir(), Sessions: sessions}
 	n.Server = s
 	s.Attach(n.store)
 	t.Cleanup(func() { s.Close() })

@@ -19,7 +19,7 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/internal/apitypes"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 )
 
@@ -230,9 +230,9 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 		{"a message is corrupt", "damaged, corrupt", func(s *scenario) {
 			s.must(s.put(storage.PutRequest{Body: []byte("intact body")}))
 			s.must(s.store.Close())
-			file, err := os.ReadFile(folder.TreePath(s.dir))
+			file, err := os.ReadFile(datadir.TreePath(s.dir))
 			s.must(err)
-			s.must(os.WriteFile(folder.TreePath(s.dir), bytes.ReplaceAll(file, []byte("intact body"), []byte("broken body")), 0o600))
+			s.must(os.WriteFile(datadir.TreePath(s.dir), bytes.ReplaceAll(file, []byte("intact body"), []byte("broken body")), 0o600))
 			s.start()
 			s.worker.Reserve([]byte("q"), storage.ReserveOptions{})
 		}},

@@ -9,7 +9,7 @@ import (
 	"qserver/admin/history"
 	"qserver/admin/journal"
 	"qserver/admin/routes"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // shareJournals starts to share the audit log, the charts' marks and events, the time of the last backup, and logouts
@@ -22,7 +22,7 @@ func (s *Server) shareJournals(ctx context.Context, backend *attached) {
 	backend.audit.Share(backend.journals.Audit)
 	backend.history.Share(backend.journals)
 
-	lastBackupPath := filepath.Join(s.Folder, folder.LastBackupName)
+	lastBackupPath := filepath.Join(s.DataDir, datadir.LastBackupName)
 	lastBackup, err := openBackupRecord(backend.journals.Backups, lastBackupPath)
 	if err != nil {
 		s.log.Warn("cannot read the time of the last backup: an earlier one or none may be shown", "error", err)

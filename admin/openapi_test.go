@@ -24,7 +24,7 @@ import (
 // nothing is described that no answer has.
 func TestDescription(t *testing.T) {
 	st := openStore(t)
-	s := &admin.Server{Folder: t.TempDir(), Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Content-Type", "text/plain") })}
+	s := &admin.Server{DataDir: t.TempDir(), Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Content-Type", "text/plain") })}
 	s.Clients = func() []api.Connection {
 		return []api.Connection{{Address: "10.0.4.21:999", User: "mailer", Since: time.Now()}, {Address: "10.0.4.22:999"}}
 	}

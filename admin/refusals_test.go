@@ -8,7 +8,7 @@ import (
 
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 func (s *scenario) wantApplied(method, path, body, applied string) {
@@ -45,7 +45,7 @@ func TestFailedReadIsARefusalOnlyBeforeAChange(t *testing.T) {
 		s.must(s.put(storage.PutRequest{Key: "in-memory"}))
 
 		const metaBytes = 2 * 16 << 10
-		heal := testdisk.FailMappedReads(s.T, folder.TreePath(s.dir), metaBytes, 1<<30)
+		heal := testdisk.FailMappedReads(s.T, datadir.TreePath(s.dir), metaBytes, 1<<30)
 		defer heal()
 		s.wantApplied("DELETE", "keys?key=on-disk", "", "no")
 		s.wantApplied("DELETE", "keys?key=in-memory", "", "unknown") // the search for older jobs fails

@@ -9,7 +9,7 @@ import (
 
 	"qserver/internal/fspath"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 const (
@@ -39,7 +39,7 @@ type spool struct {
 // newSpool creates a spool under the data directory, or in the temporary directory if that is missing. It supports one
 // writer and one reader. The caller must close its file.
 func newSpool(dataDir string) (*spool, error) {
-	buffer := &spool{dir: folder.OutgoingPath(dataDir), space: folder.Space}
+	buffer := &spool{dir: datadir.OutgoingPath(dataDir), space: datadir.Space}
 	buffer.changed.L = &buffer.mu
 
 	_, err := os.Stat(dataDir)

@@ -18,13 +18,13 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/replication"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // handler is the node's HTTP port: everything needs a proof.
 func (n *node) handler() http.Handler {
 	n.t.Helper()
-	n.out.Folder, n.out.Token = n.dir, replication.NewToken()
+	n.out.DataDir, n.out.Token = n.dir, replication.NewToken()
 	if err := replication.WriteToken(n.dir, n.out.Token); err != nil {
 		n.t.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func TestWhoGetsACopy(t *testing.T) {
 	m, s := pair(t, quick())
 	m.out.Secret = []byte(testSecret)
 	address := m.serveHTTP().Listener.Addr().String()
-	token := filepath.Join(m.dir, folder.TokenName)
+	token := filepath.Join(m.dir, datadir.TokenName)
 	impostor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") == "" {
 			w.Header().Set("WWW-Authenticate", `Digest realm="qserver", nonce="1", qop="auth", algorithm=SHA-256`)

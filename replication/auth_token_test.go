@@ -7,12 +7,12 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 func TestTokenReplacesReadableFile(t *testing.T) {
 	dir, want := t.TempDir(), NewToken()
-	if err := errors.Join(WriteToken(dir, NewToken()), os.Chmod(filepath.Join(dir, folder.TokenName), 0o644), WriteToken(dir, want)); err != nil {
+	if err := errors.Join(WriteToken(dir, NewToken()), os.Chmod(filepath.Join(dir, datadir.TokenName), 0o644), WriteToken(dir, want)); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := readToken(url.PathEscape(dir)); got != want {

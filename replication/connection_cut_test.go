@@ -17,7 +17,7 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/replication"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // badLine is a connection that ends after some bytes in one direction or the other, or changes one.
@@ -291,7 +291,7 @@ func TestCopyIsInterrupted(t *testing.T) {
 		for range 30 {
 			cut := rng.IntN(size)
 			err := once(t, m, s, &badLine{readLeft: cut, toSend: -1, flip: -1})
-			if err == nil || errors.Is(err, replication.ErrSnapshotReady) || folder.SnapshotReady(s.dir) {
+			if err == nil || errors.Is(err, replication.ErrSnapshotReady) || datadir.SnapshotReady(s.dir) {
 				t.Fatalf("seed %d: cut at %d of %d: %v", seed, cut, size, err)
 			}
 			if n := s.store.Stats().Items; n != 0 {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // joinAndStop adds members to q whose bodies start with their number, and closes the store.
@@ -73,7 +73,7 @@ func TestCancelRemovesAQuarantinedMember(t *testing.T) {
 func TestCancelPassesACorruptRow(t *testing.T) {
 	withBatch(t, func(w *batchWorld) {
 		w.joinAndStop(5, 100)
-		flip(w.T, folder.TreePath(w.dir), "m2 of q")
+		flip(w.T, datadir.TreePath(w.dir), "m2 of q")
 		w.start()
 
 		w.cancel()

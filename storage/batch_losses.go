@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"syscall"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/ulog"
 )
@@ -15,7 +15,7 @@ import (
 // store that may lack acknowledged records therefore aborts all its batches before it accepts writes.
 //
 // Two things on disk say that this is due, and both stay until the aborts are fsynced: the role of a slave in the tree,
-// and the mark of folder.MarkIncomplete.
+// and the mark of datadir.MarkIncomplete.
 
 // abortBatchesLocked stages the abort of every unfinished batch, and returns how many were not aborted yet. The caller
 // must then call saveLosses.
@@ -111,13 +111,13 @@ func (s *Store) markUnsynced() error {
 	if !s.opts.mayLoseEnqueues() {
 		return nil
 	}
-	err := folder.MarkUnsynced(s.dir, s.opts.FS)
+	err := datadir.MarkUnsynced(s.dir, s.opts.FS)
 
 	// The server must start on a full disk, so that workers can free space. It needs no mark if it fsyncs enqueues.
 	if errors.Is(err, syscall.ENOSPC) {
 		s.log.Warn("the disk is full: using -sync enqueue until the next start", "err", err)
 		s.opts.Sync = SyncEnqueue
-		err = folder.UnmarkIncomplete(s.dir, s.opts.FS)
+		err = datadir.UnmarkIncomplete(s.dir, s.opts.FS)
 	}
 	if err != nil {
 		return fmt.Errorf("record whether the update log is complete: %w", err)
@@ -140,5 +140,5 @@ func (s *Store) markIfLogFailed() error {
 	if err := s.ulog.Err(); err == nil || errors.Is(err, ulog.ErrClosed) || !s.opts.mayLoseEnqueues() {
 		return nil
 	}
-	return folder.MarkIncomplete(s.dir, s.opts.FS)
+	return datadir.MarkIncomplete(s.dir, s.opts.FS)
 }

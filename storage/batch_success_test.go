@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
 	"qserver/storage/replica"
@@ -134,7 +134,7 @@ func TestPossibleLossAbortsBatches(t *testing.T) {
 	defragged := func(t *testing.T, s *storage.Store, dir string) string {
 		_, _, err := offline.Defrag(killed(t, s, dir), nil)
 		noErrors(t, err)
-		if marked, err := folder.IsMarkedIncomplete(dir, ulog.OS{}); marked || err != nil {
+		if marked, err := datadir.IsMarkedIncomplete(dir, ulog.OS{}); marked || err != nil {
 			t.Errorf("got %v, %v, want no mark", marked, err)
 		}
 		return dir
@@ -253,7 +253,7 @@ func TestFailedWritebackAbortsBatchesWithoutAReboot(t *testing.T) {
 		dir, disk := t.TempDir(), failingSyncs{fails: new(atomic.Bool)}
 		s := open(t, dir, storage.Options{Sync: storage.SyncNever, FS: disk})
 		c := s.NewSession()
-		noErrors(t, folder.MarkUnsynced(dir, ulog.OS{}), c.OpenBatch(importBatch, storage.PutRequest{}, 0), c.Commit())
+		noErrors(t, datadir.MarkUnsynced(dir, ulog.OS{}), c.OpenBatch(importBatch, storage.PutRequest{}, 0), c.Commit())
 		_, err := c.Enqueue(q, storage.PutRequest{Join: importBatch}) // or the aborted batch would finish at once
 		noErrors(t, err, c.Commit())
 
@@ -266,7 +266,7 @@ func TestFailedWritebackAbortsBatchesWithoutAReboot(t *testing.T) {
 		noErrors(t, storage.Abandon(s))
 
 		disk.fails.Store(!seenBeforeCrash)
-		noErrors(t, folder.UnmarkIfCacheSurvived(dir, disk))
+		noErrors(t, datadir.UnmarkIfCacheSurvived(dir, disk))
 		if got := batchStatuses(open(t, dir, storage.Options{}))[importBatch]; got.State != queue.BatchAborted {
 			t.Errorf("seen before the crash: %v: got %#v, want it aborted", seenBeforeCrash, got)
 		}
@@ -280,7 +280,7 @@ func TestFailedWritebackClearsAnotherCachesID(t *testing.T) {
 	noErrors(t, storage.Abandon(open(t, dir, storage.Options{})), os.WriteFile(mark, []byte("another ID"), 0o600))
 
 	disk.fails.Store(true)
-	noErrors(t, folder.UnmarkIfCacheSurvived(dir, disk))
+	noErrors(t, datadir.UnmarkIfCacheSurvived(dir, disk))
 	if content, err := os.ReadFile(mark); len(content) > 0 || err != nil {
 		t.Errorf("got %q, %v, want an empty mark", content, err)
 	}
@@ -293,7 +293,7 @@ func TestPassiveStoreIsMarkedUnlessItAwaitsStart(t *testing.T) {
 		s, err := storage.OpenPassive(dir, storage.Options{Sync: storage.SyncNever, PromoteOnStart: awaitsStart})
 		noErrors(t, err)
 		noErrors(t, storage.Abandon(s))
-		if marked, err := folder.IsMarkedIncomplete(dir, ulog.OS{}); marked == awaitsStart || err != nil {
+		if marked, err := datadir.IsMarkedIncomplete(dir, ulog.OS{}); marked == awaitsStart || err != nil {
 			t.Errorf("awaits Start: %v: marked: %v, %v", awaitsStart, marked, err)
 		}
 	}
@@ -302,7 +302,7 @@ func TestPassiveStoreIsMarkedUnlessItAwaitsStart(t *testing.T) {
 func TestStartMarksTheDirectory(t *testing.T) {
 	dir := t.TempDir()
 	open(t, dir, storage.Options{Sync: storage.SyncNever, PromoteOnStart: true})
-	if marked, err := folder.IsMarkedIncomplete(dir, ulog.OS{}); !marked || err != nil {
+	if marked, err := datadir.IsMarkedIncomplete(dir, ulog.OS{}); !marked || err != nil {
 		t.Errorf("got %v, %v, want a mark", marked, err)
 	}
 }

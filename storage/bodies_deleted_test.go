@@ -13,7 +13,7 @@ import (
 	"qserver/e2e/support/testdisk"
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // keepUntilRefused enqueues large jobs, keeps every fourth and acks the rest once the tree has them. It returns how many were
@@ -73,7 +73,7 @@ func TestShrinkThatCannotFitIsNotTried(t *testing.T) {
 		putMany(t, s, "q", 120, 300_000)
 		noErrors(t, s.Checkpoint(t.Context()))
 		time.Sleep(1500 * time.Millisecond)
-		free, _, err := folder.Space(disk)
+		free, _, err := datadir.Space(disk)
 		noErrors(t, err)
 		resize(1<<30 - free + 2<<20)
 		drain(t, s, "q")

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
@@ -124,7 +124,7 @@ func testLargeBodyFollowsItsMessage(t *testing.T) {
 func TestOldBodiesMoveOutWithTheirRows(t *testing.T) {
 	dir := recorded(t, "bodies-3", t.TempDir()) // ten jobs of largeSize
 	format3 := tree.Options{Tables: schema.Specs()[:schema.Bodies]}
-	_, err := tree.Check(folder.TreePath(dir), format3, nil, nil)
+	_, err := tree.Check(datadir.TreePath(dir), format3, nil, nil)
 	noErrors(t, err)
 
 	s := open(t, dir, storage.Options{})
@@ -136,7 +136,7 @@ func TestOldBodiesMoveOutWithTheirRows(t *testing.T) {
 	if n := len(storedRows(t, dir, schema.Bodies)); n != 1 {
 		t.Errorf("%d bodies are apart, expected that of the retry", n)
 	}
-	if _, err := tree.Check(folder.TreePath(dir), format3, nil, nil); !errors.Is(err, tree.ErrNewerFormat) {
+	if _, err := tree.Check(datadir.TreePath(dir), format3, nil, nil); !errors.Is(err, tree.ErrNewerFormat) {
 		t.Errorf("a format 3 build gets %v", err)
 	}
 	wantSound(t, dir)
@@ -166,7 +166,7 @@ func TestCheckAndRepairOfUnmatchedBodies(t *testing.T) {
 			s := open(t, dir, storage.Options{})
 			putMany(t, s, "q", n, largeSize)
 			noErrors(t, s.Close())
-			tr, err := tree.Open(folder.TreePath(dir), tree.Options{Tables: schema.Specs()})
+			tr, err := tree.Open(datadir.TreePath(dir), tree.Options{Tables: schema.Specs()})
 			noErrors(t, err)
 			noErrors(t, tr.Update(tt.corruption), tr.Close())
 
@@ -174,7 +174,7 @@ func TestCheckAndRepairOfUnmatchedBodies(t *testing.T) {
 			if err != nil || len(report.Problems) == 0 || !strings.Contains(report.Problems[0].What, tt.problem) {
 				t.Fatalf("check: %+v, %v", report.Problems, err)
 			}
-			snapshot, err := offline.CheckSnapshot(t.Context(), folder.TreePath(dir), nil)
+			snapshot, err := offline.CheckSnapshot(t.Context(), datadir.TreePath(dir), nil)
 			if err != nil || !snapshot.Lossy || snapshot.Queues[0].Items != int64(tt.left) {
 				t.Errorf("as a snapshot: %+v, %v", snapshot, err)
 			}
@@ -198,7 +198,7 @@ func TestDefragDropsDeletedBodies(t *testing.T) {
 	noErrors(t, err, s.Close())
 	_, _, err = offline.Defrag(dir, nil)
 	noErrors(t, err)
-	file, err := os.ReadFile(folder.TreePath(dir))
+	file, err := os.ReadFile(datadir.TreePath(dir))
 	noErrors(t, err)
 	if deleted, live := bytes.Contains(file, []byte("m7 x")), bytes.Contains(file, []byte("m8 x")); deleted || !live {
 		t.Errorf("the file has the deleted body: %v, and its neighbor: %v", deleted, live)

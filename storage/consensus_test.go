@@ -10,7 +10,7 @@ import (
 
 	"qserver/internal/wallclock"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/replica"
 )
 
@@ -40,9 +40,9 @@ func (f *fakeConsensus) Commit(runs []replica.Run) error {
 	return nil
 }
 
-func (*fakeConsensus) Clock() *wallclock.Clock         { return new(wallclock.Clock) }
-func (*fakeConsensus) InCluster() bool                 { return true }
-func (*fakeConsensus) VerifyStore(folder.Extent) error { return nil }
+func (*fakeConsensus) Clock() *wallclock.Clock          { return new(wallclock.Clock) }
+func (*fakeConsensus) InCluster() bool                  { return true }
+func (*fakeConsensus) VerifyStore(datadir.Extent) error { return nil }
 
 // setLeader names the store on which ActivateFormat acts.
 func (f *fakeConsensus) setLeader(s *storage.Store) {

@@ -12,7 +12,7 @@ import (
 	"qserver/e2e/support/testdisk"
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/ulog"
 )
@@ -52,7 +52,7 @@ func TestDrainedStoreFreesDiskThatOthersFilled(t *testing.T) {
 				}
 				putMany(t, s, "q", tt.fresh, size)
 				time.Sleep(1500 * time.Millisecond)
-				free, total, err := folder.Space(disk)
+				free, total, err := datadir.Space(disk)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -105,7 +105,7 @@ func TestGetsDoNotWaitOnFullDisk(t *testing.T) {
 		o.Memory = 512 << 10
 		s = open(t, dir, o)
 		time.Sleep(1500 * time.Millisecond)
-		free, total, err := folder.Space(disk)
+		free, total, err := datadir.Space(disk)
 		if err != nil {
 			t.Fatal(err)
 		}

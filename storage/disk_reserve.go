@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"qserver/internal/fspath"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -47,7 +47,7 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 // its files on a full disk.
 func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
 	if reserve.size == 0 {
-		_, diskSize, err := folder.Space(cp.admission.dir)
+		_, diskSize, err := datadir.Space(cp.admission.dir)
 		if err != nil || diskSize == 0 {
 			return // retried at the next tick
 		}
@@ -67,7 +67,7 @@ func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
 
 	case reserve.file == nil && !cp.admission.filesRemoved.Load(): // not held, and the data directory is still in place
 		if hasRoom := cp.admission.diskBudget.Load() > 2*size; hasRoom {
-			reserve.file, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
+			reserve.file, _ = allocateUnlinked(datadir.OutgoingPath(cp.admission.dir), size) // retried at the next tick
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 )
 
@@ -96,7 +96,7 @@ func TestDefragErasesExpiredFailures(t *testing.T) {
 			if _, _, err := offline.Defrag(dir, nil); err != nil {
 				t.Fatal(err)
 			}
-			data, err := os.ReadFile(folder.TreePath(dir))
+			data, err := os.ReadFile(datadir.TreePath(dir))
 			if kept := bytes.Contains(data, []byte("boom")); err != nil || kept != wantKept {
 				t.Fatalf("the tree has the error: %t, want %t; %v", kept, wantKept, err)
 			}

@@ -5,7 +5,7 @@ import (
 	"io/fs"
 	"os"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // Locking: these methods need no lock, and do I/O, so the index must not be locked. enableFileRemovalCheck runs before
@@ -29,16 +29,16 @@ func (a *admission) enableFileRemovalCheck() {
 	}
 
 	a.checksFiles = true
-	a.logDir, _ = os.Stat(folder.LogPath(a.dir)) // after an error, missingFile tries again
+	a.logDir, _ = os.Stat(datadir.LogPath(a.dir)) // after an error, missingFile tries again
 }
 
 // missingFile returns a path that no longer leads to the store's data, or "". Other errors, such as EIO, prove nothing.
 func (a *admission) missingFile() string {
-	if folder.TreeMissing(a.dir) {
-		return folder.TreePath(a.dir)
+	if datadir.TreeMissing(a.dir) {
+		return datadir.TreePath(a.dir)
 	}
 
-	logPath := folder.LogPath(a.dir)
+	logPath := datadir.LogPath(a.dir)
 	info, err := os.Stat(logPath)
 	if err == nil && a.logDir == nil {
 		a.logDir = info

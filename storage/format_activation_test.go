@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // wantFormat5Refused checks that the refusal names blockers, and that format 4 stays active.
@@ -57,7 +57,7 @@ func TestOnlyARequestActivatesFormat5(t *testing.T) {
 
 func TestSlavesHoldBackFormat5(t *testing.T) {
 	dir := t.TempDir()
-	noErrors(t, os.WriteFile(folder.SlavesPath(dir), []byte("2\t0\t0\t4\n"), 0o600)) // as release 1.7 left it
+	noErrors(t, os.WriteFile(datadir.SlavesPath(dir), []byte("2\t0\t0\t4\n"), 0o600)) // as release 1.7 left it
 	s := open(t, dir, storage.Options{})
 	wantFormat5Refused(t, s, "slave 2 (disconnected)")
 
@@ -95,8 +95,8 @@ func TestOutdatedSlaveIsRememberedAfterASnapshot(t *testing.T) {
 	s.Retention().Retain("3", s.Position().LSN)
 
 	// A snapshot deletes the file of the slaves.
-	part := folder.IncomingPart(dir)
-	noErrors(t, os.MkdirAll(filepath.Dir(part), 0o700), s.SnapshotTo(t.Context(), part), s.Close(), folder.AcceptSnapshot(dir))
+	part := datadir.IncomingPart(dir)
+	noErrors(t, os.MkdirAll(filepath.Dir(part), 0o700), s.SnapshotTo(t.Context(), part), s.Close(), datadir.AcceptSnapshot(dir))
 	if got := open(t, dir, storage.Options{Master: testMaster}).Reads(); got != 4 {
 		t.Errorf("after a snapshot, it accepts format %d, want 4", got)
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
@@ -72,7 +72,7 @@ func TestPromotedSlaveWaitsForItsFormerMaster(t *testing.T) {
 func TestActivationFencesTheTree(t *testing.T) {
 	dir := recorded(t, "delayed-1", t.TempDir())
 	checkAsFormat2 := func() error {
-		_, err := tree.Check(folder.TreePath(dir), tree.Options{Tables: schema.Specs()[:schema.Count]}, nil, nil)
+		_, err := tree.Check(datadir.TreePath(dir), tree.Options{Tables: schema.Specs()[:schema.Count]}, nil, nil)
 		return err
 	}
 
@@ -85,10 +85,10 @@ func TestActivationFencesTheTree(t *testing.T) {
 // corruptTreeKey changes the last byte of each occurrence of key in the tree of dir.
 func corruptTreeKey(t *testing.T, dir, key string) {
 	t.Helper()
-	file, err := os.ReadFile(folder.TreePath(dir))
+	file, err := os.ReadFile(datadir.TreePath(dir))
 	noErrors(t, err)
 	changed := bytes.ReplaceAll(file, []byte(key), []byte(key[:len(key)-1]+"z"))
-	noErrors(t, os.WriteFile(folder.TreePath(dir), changed, 0o600))
+	noErrors(t, os.WriteFile(datadir.TreePath(dir), changed, 0o600))
 }
 
 func TestRepairAndDefragKeepTheFormat(t *testing.T) {

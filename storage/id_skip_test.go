@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/ulog"
 )
@@ -31,7 +31,7 @@ func TestLostIDsAreNotIssuedAgain(t *testing.T) {
 	}
 	snapshot := func(t *testing.T, s *storage.Store, _ string) string {
 		dir := t.TempDir()
-		noErrors(t, s.SnapshotTo(t.Context(), folder.TreePath(dir)))
+		noErrors(t, s.SnapshotTo(t.Context(), datadir.TreePath(dir)))
 		return dir
 	}
 	slaveAfter := func(finish func(slave *storage.Store) error) func(*testing.T, *storage.Store, string) string {
@@ -62,9 +62,9 @@ func TestLostIDsAreNotIssuedAgain(t *testing.T) {
 		"repair": func(t *testing.T, s *storage.Store, dir string) string {
 			noErrors(t, s.Checkpoint(t.Context()))
 			dir = copyOf(t, dir)
-			noErrors(t, folder.UnmarkIncomplete(dir, ulog.OS{}))
+			noErrors(t, datadir.UnmarkIncomplete(dir, ulog.OS{}))
 			for _, segment := range segments(t, dir) {
-				noErrors(t, os.WriteFile(filepath.Join(folder.LogPath(dir), filepath.Base(segment)), []byte("junk"), 0o600))
+				noErrors(t, os.WriteFile(filepath.Join(datadir.LogPath(dir), filepath.Base(segment)), []byte("junk"), 0o600))
 			}
 
 			_, err := offline.Repair(dir, false /* cut */, nil /* progress */, nil /* notify */)
@@ -116,8 +116,8 @@ func TestEachRestoreOfABackupHasItsOwnIDs(t *testing.T) {
 
 		for range 8 {
 			dir := t.TempDir()
-			noErrors(t, original.SnapshotTo(t.Context(), folder.TreePath(dir)))
-			noErrors(t, storage.RenewSnapshot(folder.TreePath(dir), false /* recount */))
+			noErrors(t, original.SnapshotTo(t.Context(), datadir.TreePath(dir)))
+			noErrors(t, storage.RenewSnapshot(datadir.TreePath(dir), false /* recount */))
 
 			restored := open(t, dir, storage.Options{})
 			id := put(t, restored.NewSession(), "q", "new")

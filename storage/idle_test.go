@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // A message that waits for its retry is no reason to write and sync the tree.
@@ -28,7 +28,7 @@ func TestIdleStoreWithRetryWritesNothing(t *testing.T) {
 		treeAfter := func(wait time.Duration) []byte {
 			time.Sleep(wait)
 			synctest.Wait()
-			b, err := os.ReadFile(folder.TreePath(dir))
+			b, err := os.ReadFile(datadir.TreePath(dir))
 			noErrors(t, err)
 			return b
 		}

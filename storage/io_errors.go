@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/tree"
 )
 
@@ -20,7 +20,7 @@ const ioAttempts = 3
 // isSystemError reports whether err comes from the operating system, and so says nothing about the stored data.
 func isSystemError(err error) bool {
 	_, hasErrno := errors.AsType[syscall.Errno](err)
-	return hasErrno && !errors.Is(folder.Classify(err), ErrCorrupt)
+	return hasErrno && !errors.Is(datadir.Classify(err), ErrCorrupt)
 }
 
 // IsIOError reports whether err is a failure of the disk. It is false for the system errors that a store should
@@ -139,7 +139,7 @@ func (cp *checkpointer) countFailedCheckpointLocked(err error) {
 // still read, so that workers get the intact messages.
 func (cp *checkpointer) failIfTreeFailed() {
 	err := cp.file.Err()
-	if err != nil && !errors.Is(folder.Classify(err), ErrCorrupt) {
+	if err != nil && !errors.Is(datadir.Classify(err), ErrCorrupt) {
 		_ = cp.fail(err)
 	}
 }

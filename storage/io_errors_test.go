@@ -13,7 +13,7 @@ import (
 	"qserver/e2e/support/faultfs"
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // The tree's first two pages are its meta pages.
@@ -121,7 +121,7 @@ func TestUnreadableTreeFailsAClusterNode(t *testing.T) {
 				}
 				synctest.Wait()
 
-				heal := testdisk.FailMappedReads(t, folder.TreePath(dir), tt.offset, tt.length)
+				heal := testdisk.FailMappedReads(t, datadir.TreePath(dir), tt.offset, tt.length)
 				tt.read(t, s)
 				synctest.Wait()
 				heal()
@@ -157,7 +157,7 @@ func TestUnreadableLeasesFailTheStore(t *testing.T) {
 		s := openToFail(t, dir, storage.Options{Master: testMaster})
 		synctest.Wait()
 
-		heal := testdisk.FailMappedReads(t, folder.TreePath(dir), treeMetaBytes, 1<<20)
+		heal := testdisk.FailMappedReads(t, datadir.TreePath(dir), treeMetaBytes, 1<<20)
 		if err := s.Promote(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("Promote returned %v, want EIO", err)
 		}
@@ -313,7 +313,7 @@ func TestStoreOutlastsErrorsThatAreNotTheDisks(t *testing.T) {
 // The listing tells an old backup from a directory that has lost its log, so the start must end before it creates one.
 func TestStartStopsAtFailedListing(t *testing.T) {
 	dir := storeOnDisk(t, func(c *storage.Session, request storage.PutRequest) { putReq(t, c, "q", request) })
-	if err := os.RemoveAll(folder.LogPath(dir)); err != nil {
+	if err := os.RemoveAll(datadir.LogPath(dir)); err != nil {
 		t.Fatal(err)
 	}
 

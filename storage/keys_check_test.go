@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
@@ -52,7 +52,7 @@ func TestCheckAndRepairOfKeys(t *testing.T) {
 				if r, err := offline.Repair(k.dir, false, nil, nil); err != nil || len(r.Kept)+len(r.Missing) > 0 {
 					k.Fatalf("repair of a sound directory: %+v, %v", r, err)
 				}
-				file, err := tree.Open(folder.TreePath(k.dir), tree.Options{Tables: schema.Specs()})
+				file, err := tree.Open(datadir.TreePath(k.dir), tree.Options{Tables: schema.Specs()})
 				k.ok(err)
 				k.ok(file.Update(corruption), file.Close())
 

@@ -12,7 +12,7 @@ import (
 	"qserver/e2e/support/faultfs"
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // Only a checkpoint frees memory, so enqueues must not wait for it while checkpoints fail.
@@ -51,7 +51,7 @@ func TestSnapshotThatCannotFitIsNotTried(t *testing.T) {
 	if err := s.Checkpoint(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	free, total, _ := folder.Space(dir)
+	free, total, _ := datadir.Space(dir)
 	resize(total - free + 10<<20)
 	var written int64
 	_, err := s.WriteSnapshot("2", func(done, _ int64) error {

@@ -13,7 +13,7 @@ import (
 
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
 	"qserver/storage/replica"
@@ -100,7 +100,7 @@ func startOnFullDisk(t *testing.T, name string) (dir string, refusals error) {
 	size := int64(64 << 20)
 	disk, resize := testdisk.Small(t, size)
 	dir = recorded(t, name, filepath.Join(disk, "data"))
-	free, _, err := folder.Space(dir)
+	free, _, err := datadir.Space(dir)
 	noErrors(t, err)
 
 	for size -= free; ; size += 4 << 10 {

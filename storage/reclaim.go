@@ -3,7 +3,7 @@ package storage
 import (
 	"math"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -62,7 +62,7 @@ func (cp *checkpointer) compactIfAtLeast(minFileBytes int64) {
 	bodyBytesInTree := cp.ix.Summary().Bytes - cp.ix.FreshBytes() // all, minus those not yet checkpointed
 	cp.indexMu.Unlock()
 
-	freeBytes, _, err := folder.Space(cp.admission.dir)
+	freeBytes, _, err := datadir.Space(cp.admission.dir)
 	lacksSpace := err == nil && freeBytes < bodyBytesInTree
 	if lacksSpace {
 		minFileBytes = math.MaxInt64 // prevents the rewrite, but Compact still frees deleted bodies

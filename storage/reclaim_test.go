@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/ulog"
 )
@@ -144,7 +144,7 @@ func TestDefragKeepsLogForSlaveAndAddsNoneToBackup(t *testing.T) {
 	at := s.Position()
 	s.Retention().Retain("2", at.LSN)
 	putMany(t, s, "q", 1000, 200)
-	if err := errors.Join(s.SnapshotTo(t.Context(), folder.TreePath(backup)), s.Close()); err != nil {
+	if err := errors.Join(s.SnapshotTo(t.Context(), datadir.TreePath(backup)), s.Close()); err != nil {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{dir, backup} {
@@ -153,7 +153,7 @@ func TestDefragKeepsLogForSlaveAndAddsNoneToBackup(t *testing.T) {
 		}
 	}
 	wantStream(t, open(t, dir, storage.Options{}), at)
-	if _, err := os.Stat(folder.LogPath(backup)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(datadir.LogPath(backup)); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("the backup has a log: %v", err)
 	}
 }
@@ -177,7 +177,7 @@ func TestDefragKeepsLogForRejoin(t *testing.T) {
 				must(open(t, dir, o).Close())
 			}
 			if roles == nil {
-				must(os.WriteFile(folder.SlavesPath(dir), nil, 0o600))
+				must(os.WriteFile(datadir.SlavesPath(dir), nil, 0o600))
 			}
 			export := func() error {
 				_, _, defragErr := offline.Defrag(dir, nil)

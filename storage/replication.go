@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"
@@ -328,8 +328,8 @@ func (s *Store) SyncWritten(lsn uint64) error {
 
 // Sums returns the log's running checksums at these LSNs.
 func (s *Store) Sums(lsns []uint64) (ulog.Sums, error) {
-	sums, err := ulog.SumsOf(folder.LogPath(s.dir), s.Position(), lsns)
-	return sums, folder.Classify(err)
+	sums, err := ulog.SumsOf(datadir.LogPath(s.dir), s.Position(), lsns)
+	return sums, datadir.Classify(err)
 }
 
 // Node returns the ID of this data directory's log, which is unique to the directory.

@@ -12,7 +12,7 @@ import (
 
 	"qserver/internal/fspath"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/tree"
 )
 
@@ -58,7 +58,7 @@ func (s *Store) Snapshot(ctx context.Context, callback func(*Snapshot) error) er
 
 		return callback(snapshot)
 	})
-	return folder.Classify(err)
+	return datadir.Classify(err)
 }
 
 // Snapshotting reports whether the store is being copied for a backup, a slave or a follower, which burdens its disk.
@@ -126,7 +126,7 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 	}
 
 	err := p.view.VerifyRows(pauseAndReport)
-	corrupt := errors.Is(folder.Classify(err), ErrCorrupt)
+	corrupt := errors.Is(datadir.Classify(err), ErrCorrupt)
 	if !corrupt {
 		return err
 	}
@@ -137,7 +137,7 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 
 // salvage copies the intact rows of a corrupt tree to a temporary file, which becomes the snapshot's content.
 func (p *Snapshot) salvage(progress func(done, total int64) error) error {
-	dir := folder.OutgoingPath(p.store.dir)
+	dir := datadir.OutgoingPath(p.store.dir)
 	if err := fspath.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -204,7 +204,7 @@ func (p pacedSnapshot) Write(data []byte) (int, error) {
 // counters are recomputed from their rows.
 func RenewSnapshot(path string, recount bool) error {
 	if err := checkpoint.Renew(path, receiptGap(), firstIDOfRestore(), recount); err != nil {
-		return folder.Classify(err)
+		return datadir.Classify(err)
 	}
-	return folder.Classify(interruptActionsIn(path))
+	return datadir.Classify(interruptActionsIn(path))
 }

@@ -10,7 +10,7 @@ import (
 
 	"qserver/internal/fspath"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/tree"
 	"qserver/storage/ulog"
 )
@@ -18,10 +18,10 @@ import (
 // A slave starts from a snapshot of the master's tree, which the names in this file call a copy. Later records come
 // from the log. The master first writes the snapshot to a file in its outgoing/ directory and sends that, so that a
 // slow network does not keep a read of the tree open. The slave receives it as incoming/tree.part. PrepareSnapshot
-// verifies it and moves it to incoming/tree, from where the next Open installs it (package folder).
+// verifies it and moves it to incoming/tree, from where the next Open installs it (package datadir).
 
 // IncomingPart returns the path at which to receive a snapshot for the data directory dir.
-func IncomingPart(dir string) string { return folder.IncomingPart(dir) }
+func IncomingPart(dir string) string { return datadir.IncomingPart(dir) }
 
 // WriteSnapshot writes a snapshot of the tree to a new file in the outgoing/ directory, and returns its path. The
 // caller must remove the file.
@@ -62,7 +62,7 @@ func (s *Store) WriteSnapshot(name string, progress func(done, total int64) erro
 func (s *Store) createOutgoingSnapshot(
 	slave string, corrupt bool, progress func(done, total int64) error,
 ) (path string, err error) {
-	dir := folder.OutgoingPath(s.dir)
+	dir := datadir.OutgoingPath(s.dir)
 	if err := fspath.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
@@ -109,7 +109,7 @@ func (s *Store) writeSnapshot(file *os.File, slave string, progress func(done, t
 
 	return s.checkpointer.viewStandalone(func(view *tree.View, lsn uint64) error {
 		// Do not start a copy that cannot fit, because the attempt would take the space that acks need.
-		freeBytes, _, err := folder.Space(s.dir)
+		freeBytes, _, err := datadir.Space(s.dir)
 		spaceKnown := err == nil
 		if spaceKnown && freeBytes < view.Size() {
 			neededMiB := view.Size()>>20 + 1
@@ -173,7 +173,7 @@ func (s *Store) verifyTree(progress func(done, total int64) error) (corrupt bool
 		return progress(0, total) // nothing is copied yet
 	})
 
-	if errors.Is(folder.Classify(err), ErrCorrupt) {
+	if errors.Is(datadir.Classify(err), ErrCorrupt) {
 		_ = s.noteFailedRead(err)
 		return true, nil
 	}
@@ -227,9 +227,9 @@ const (
 func PrepareSnapshot(dir string, history [16]byte, master string, progress func(done, total int64)) (ulog.Position, error) {
 	position, err := checkpoint.AdoptSnapshot(IncomingPart(dir), history, master, progress)
 	if err != nil {
-		return position, folder.Classify(err)
+		return position, datadir.Classify(err)
 	}
-	return position, folder.AcceptSnapshot(dir)
+	return position, datadir.AcceptSnapshot(dir)
 }
 
 // Pacer slows down background work, such as a snapshot for a slave, to protect client latency. While the store is busy

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // A store that takes records makes the work rest for four times its length, one that doesn't for no time.
@@ -84,8 +84,8 @@ func TestCopyInstalls(t *testing.T) {
 		if err := os.WriteFile(part, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := storage.PrepareSnapshot(dir, master.History(), testMaster, nil); err == nil || folder.SnapshotReady(dir) {
-			t.Errorf("ReadyCopy, %s: got %v, ready: %v, want an error and false", name, err, folder.SnapshotReady(dir))
+		if _, err := storage.PrepareSnapshot(dir, master.History(), testMaster, nil); err == nil || datadir.SnapshotReady(dir) {
+			t.Errorf("ReadyCopy, %s: got %v, ready: %v, want an error and false", name, err, datadir.SnapshotReady(dir))
 		}
 	}
 	if err := os.WriteFile(part, whole[:4096], 0o600); err != nil {

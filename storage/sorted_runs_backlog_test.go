@@ -12,7 +12,7 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 )
 
@@ -61,12 +61,12 @@ func TestBacklogInSortedRuns(t *testing.T) {
 			}
 		}
 		wantBodies("ready messages", drain(s, messages), want[:acked])
-		must(errors.Join(s.SnapshotTo(t.Context(), folder.TreePath(backup)), s.Close()))
+		must(errors.Join(s.SnapshotTo(t.Context(), datadir.TreePath(backup)), s.Close()))
 		_, _, err := offline.Defrag(dir, nil)
 		must(err)
-		file, err := os.ReadFile(folder.TreePath(dir))
+		file, err := os.ReadFile(datadir.TreePath(dir))
 		must(err)
-		must(os.WriteFile(folder.TreePath(dir), bytes.ReplaceAll(file, []byte(want[acked]), []byte("corrupt!")), 0o600))
+		must(os.WriteFile(datadir.TreePath(dir), bytes.ReplaceAll(file, []byte(want[acked]), []byte("corrupt!")), 0o600))
 
 		s = open(t, dir, o)
 		time.Sleep(time.Minute)

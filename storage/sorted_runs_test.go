@@ -11,7 +11,7 @@ import (
 
 	"qserver/e2e/support/testshape"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
@@ -25,7 +25,7 @@ func TestSnapshotOmitsOnlyTheCorruptMessage(t *testing.T) {
 		s := open(t, dir, storage.Options{})
 		putMany(t, s, "q", n, size)
 		noErrors(t, s.Close())
-		flip(t, folder.TreePath(dir), "m50 ")
+		flip(t, datadir.TreePath(dir), "m50 ")
 
 		s = open(t, dir, storage.Options{})
 		path, err := s.WriteSnapshot("", func(_, _ int64) error { return nil })
@@ -52,7 +52,7 @@ func TestSnapshotOmitsOnlyTheCorruptMessage(t *testing.T) {
 func storedRows(t *testing.T, dir string, table int) map[string]string {
 	t.Helper()
 	rows := make(map[string]string)
-	_, err := tree.Check(folder.TreePath(dir), tree.Options{Tables: schema.Specs()}, nil, func(in int, key, value []byte) error {
+	_, err := tree.Check(datadir.TreePath(dir), tree.Options{Tables: schema.Specs()}, nil, func(in int, key, value []byte) error {
 		if in == table {
 			rows[string(key)] = string(value)
 		}
@@ -96,7 +96,7 @@ func TestRepairKeepsTheLatestRowOfAMessage(t *testing.T) {
 		messages, times := storedRows(t, dir, schema.Messages), storedRows(t, dir, schema.Times)
 		maps.Copy(history, messages)
 
-		tr, err := tree.Open(folder.TreePath(dir), tree.Options{Tables: schema.Specs()})
+		tr, err := tree.Open(datadir.TreePath(dir), tree.Options{Tables: schema.Specs()})
 		noErrors(t, err)
 		noErrors(t, tr.Update(func(tx *tree.Tx) (err error) {
 			for key, value := range history {

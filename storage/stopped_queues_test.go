@@ -18,7 +18,7 @@ import (
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 )
 
@@ -77,14 +77,14 @@ func openBadPageStore(t *testing.T, request storage.PutRequest, opts storage.Opt
 // failPageWith makes the page of the tree that contains text unreadable.
 func failPageWith(t *testing.T, dir, text string) (heal func()) {
 	t.Helper()
-	data, err := os.ReadFile(folder.TreePath(dir))
+	data, err := os.ReadFile(datadir.TreePath(dir))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if count := bytes.Count(data, []byte(text)); count != 1 {
 		t.Fatalf("the tree contains %q %d times, want once", text, count)
 	}
-	return testdisk.FailMappedReads(t, folder.TreePath(dir), int64(bytes.Index(data, []byte(text))), 1)
+	return testdisk.FailMappedReads(t, datadir.TreePath(dir), int64(bytes.Index(data, []byte(text))), 1)
 }
 
 // wantStopped checks that errno has stopped the named queue, and that the store is healthy otherwise.
@@ -220,7 +220,7 @@ func TestFailedLookupsStopNothing(t *testing.T) {
 		putReq(t, c, "other", once)
 		time.Sleep(20 * time.Second)
 
-		heal := testdisk.FailMappedReads(t, folder.TreePath(s.dir), treeMetaBytes, 1<<30)
+		heal := testdisk.FailMappedReads(t, datadir.TreePath(s.dir), treeMetaBytes, 1<<30)
 		defer heal()
 		_, keyErr := c.KeyInfo(q, "key150") // an unknown key would need no read
 		_, dedupErr := c.Enqueue([]byte("other"), once)
@@ -252,7 +252,7 @@ func TestFailedLookupsStopNothing(t *testing.T) {
 func TestStartOutlastsABadFirstPage(t *testing.T) {
 	for _, delay := range []time.Duration{0, time.Hour} {
 		dir := writeBadPageJobs(t, storage.PutRequest{Delay: delay})
-		file, err := checkpoint.Open(folder.TreePath(dir), slog.New(slog.DiscardHandler))
+		file, err := checkpoint.Open(datadir.TreePath(dir), slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"qserver/internal/wallclock"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/replica"
 )
@@ -105,12 +105,12 @@ func TestIdleSessionSavesOneSecondOfAllowance(t *testing.T) {
 // soleVoter is a cluster that agrees to everything at once.
 type soleVoter struct{ Consensus }
 
-func (soleVoter) Clock() *wallclock.Clock         { return new(wallclock.Clock) }
-func (soleVoter) InCluster() bool                 { return true }
-func (soleVoter) VerifyStore(folder.Extent) error { return nil }
-func (soleVoter) Commit([]replica.Run) error      { return nil }
-func (soleVoter) Confirmed() bool                 { return true }
-func (soleVoter) AwaitConfirmed() error           { return nil }
+func (soleVoter) Clock() *wallclock.Clock          { return new(wallclock.Clock) }
+func (soleVoter) InCluster() bool                  { return true }
+func (soleVoter) VerifyStore(datadir.Extent) error { return nil }
+func (soleVoter) Commit([]replica.Run) error       { return nil }
+func (soleVoter) Confirmed() bool                  { return true }
+func (soleVoter) AwaitConfirmed() error            { return nil }
 
 func TestThrottleCountsEveryEnding(t *testing.T) {
 	ack := func(b *backlog) error { return b.c.Ack(b.name, Pick{}) }

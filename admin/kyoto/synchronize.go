@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/internal/fspath"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 const (
@@ -136,7 +136,7 @@ func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error
 	dataDir := store.Stats().Path
 	dir := h.SnapshotDir
 	if dir == "" {
-		dir = filepath.Join(dataDir, folder.BackupName)
+		dir = filepath.Join(dataDir, datadir.BackupName)
 	}
 
 	dir, err := filepath.Abs(dir)

@@ -9,7 +9,7 @@ import (
 
 	"qserver/internal/histogram"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // Clients holds the statistics of the memcached port. All fields except Connections and MaxConnections count since
@@ -289,7 +289,7 @@ func (s server) collectStorage(metrics emitter, source Source) {
 			gauge, boolToFloat(s.DiskSlow()))
 	}
 
-	free, total, err := folder.Space(stats.Path)
+	free, total, err := datadir.Space(stats.Path)
 	if err != nil {
 		return // omit the disk's metrics
 	}

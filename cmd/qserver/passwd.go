@@ -18,7 +18,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/setup"
 	"qserver/internal/textfile"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 func passwdCommand() cli.Command {
@@ -175,7 +175,7 @@ func (o *passwdFlags) updateAuthFile(path, user string, change access.Change) (o
 		return "", err
 	}
 
-	return outcome, folder.WriteFile(path, text)
+	return outcome, datadir.WriteFile(path, text)
 }
 
 // editUsers adds, changes or removes user, and returns the auth file's new text and a word for what it has done. It

@@ -11,7 +11,7 @@ import (
 
 	"qserver/e2e/support/harness"
 	"qserver/replication/cluster"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // A trio is a cluster of three nodes, of which the first has the fault. Its data contains its addresses, so each trial
@@ -117,7 +117,7 @@ func (c trio) verify(copies ...*server) {
 		node.verifyJobs()
 	}
 
-	for _, prefix := range []string{folder.AsidePrefix, folder.DivergedPrefix} {
+	for _, prefix := range []string{datadir.AsidePrefix, datadir.DivergedPrefix} {
 		found, err := filepath.Glob(c.tr.path("*", "data", prefix+"*"))
 		c.tr.must(err)
 		if len(found) > 0 {

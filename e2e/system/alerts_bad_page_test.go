@@ -10,14 +10,14 @@ import (
 	"syscall"
 
 	"qserver/e2e/support/testdisk"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // restartWithBadPage makes the page of the tree that contains text unreadable. It moves the tree to a full tmpfs, and
 // leaves that page as a hole. Mapping a hole needs space there, so the kernel raises the signal of a bad sector.
 func (d *drill) restartWithBadPage(text string) (heal func()) {
 	d.Stop()
-	path := folder.TreePath(d.Dir)
+	path := datadir.TreePath(d.Dir)
 	data, err := os.ReadFile(path)
 	noError(d.t, err)
 	from := bytes.Index(data, []byte(text)) &^ (os.Getpagesize() - 1)

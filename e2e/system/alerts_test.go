@@ -23,7 +23,7 @@ import (
 	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testdisk"
 	"qserver/e2e/support/testmode"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestRunbooks produces the condition of each alert, and follows its section of docs/alerts.md until the alert clears.
@@ -471,7 +471,7 @@ var drills = map[string]func(*drill){
 		slave := d.pair()
 		d.put("a")
 		slave.Kill()
-		outgoing := folder.OutgoingPath(d.Dir)
+		outgoing := datadir.OutgoingPath(d.Dir)
 		noError(d.t, os.RemoveAll(outgoing))
 		noError(d.t, os.WriteFile(outgoing, nil, 0o600))
 		slave.Dir = d.t.TempDir()

@@ -12,7 +12,7 @@ import (
 
 	"qserver/e2e/support/harness"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestClusterDamage damages files of followers that are off. The others have the same messages, so each starts again, and follows with a copy.
@@ -89,7 +89,7 @@ func TestClusterDamage(t *testing.T) {
 
 // replayOffset returns the offset in a segment of the update log at which a stopped server will start to read.
 func replayOffset(t *testing.T, dir string) int64 {
-	file, err := checkpoint.Open(folder.TreePath(dir), slog.New(slog.DiscardHandler))
+	file, err := checkpoint.Open(datadir.TreePath(dir), slog.New(slog.DiscardHandler))
 	noError(t, err)
 	defer file.Close()
 	return file.Base().Place.Offset

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"qserver/e2e/support/harness"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestExhaustion uses up a resource on all servers at once, and then restarts them or fails over. Workers must get every confirmed job,
@@ -195,7 +195,7 @@ func TestFollowerWithNoFreeBlock(t *testing.T) {
 	}
 	harness.Eventually(t, "the reserve exists", func() bool { return exists("reserve.tmp") })
 	harness.Await(t, "the disk shrinks to what is used", func() error {
-		free, total, _ := folder.Space(follower.Dir)
+		free, total, _ := datadir.Space(follower.Dir)
 		return unix.Mount("none", filepath.Dir(follower.Dir), "tmpfs", unix.MS_REMOUNT, fmt.Sprint("size=", total-free))
 	})
 	d.backlog(7000, 2000)
@@ -216,7 +216,7 @@ func TestLeaderKeepsSpaceOnAMajority(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		free, _, err := folder.Space(p.Dir)
+		free, _, err := datadir.Space(p.Dir)
 		if err := errors.Join(err, unix.Fallocate(int(f.Fd()), 0, 0, free-24<<20), f.Close()); err != nil {
 			t.Fatal(err)
 		}

@@ -18,7 +18,7 @@ import (
 	"qserver/e2e/support/harness"
 	"qserver/replication"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 )
 
@@ -245,7 +245,7 @@ func TestOtherUsersOfTheMachine(t *testing.T) {
 					}
 				}
 			}
-			info, err := os.Stat(filepath.Join(n.Dir, folder.TokenName))
+			info, err := os.Stat(filepath.Join(n.Dir, datadir.TokenName))
 			if err != nil || info.Mode().Perm() != 0o600 {
 				t.Errorf("the token: %v, %v, want mode 0600", info, err)
 			}

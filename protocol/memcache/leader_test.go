@@ -18,7 +18,7 @@ import (
 	"qserver/internal/wallclock"
 	"qserver/protocol/memcache"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/replica"
 )
 
@@ -258,12 +258,12 @@ func TestLeaderChanges(t *testing.T) {
 // noLeader is what a store that belongs to a cluster needs to begin as a follower.
 type noLeader struct{ storage.Consensus }
 
-func (noLeader) Clock() *wallclock.Clock         { return new(wallclock.Clock) }
-func (noLeader) InCluster() bool                 { return true }
-func (noLeader) VerifyStore(folder.Extent) error { return nil }
-func (noLeader) Commit([]replica.Run) error      { return storage.ErrDeposed }
-func (noLeader) Confirmed() bool                 { return false }
-func (noLeader) AwaitConfirmed() error           { return storage.ErrDeposed }
+func (noLeader) Clock() *wallclock.Clock          { return new(wallclock.Clock) }
+func (noLeader) InCluster() bool                  { return true }
+func (noLeader) VerifyStore(datadir.Extent) error { return nil }
+func (noLeader) Commit([]replica.Run) error       { return storage.ErrDeposed }
+func (noLeader) Confirmed() bool                  { return false }
+func (noLeader) AwaitConfirmed() error            { return storage.ErrDeposed }
 
 // Without a leader each command is refused in its protocol, its body is skipped, and the connection goes on.
 func TestNoLeader(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -21,7 +21,7 @@ import (
 // Names in the subdirectory "cluster" of the data directory. A small file consists of a line of JSON and a line with
 // its checksum.
 const (
-	clusterDirName   = folder.ClusterName
+	clusterDirName   = datadir.ClusterName
 	identityFile     = "identity"
 	votesFile        = "votes"
 	snapshotMetaFile = "snapshot"
@@ -73,7 +73,7 @@ func (f files) write(name string, value any) error {
 }
 
 // errFileCorrupt is wrapped by the error for a small file that is corrupt.
-var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", folder.ErrCorrupt)
+var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", datadir.ErrCorrupt)
 
 // read verifies the checksum of the named state file, and decodes its JSON into value. A missing file yields false and
 // no error, unless it is the identity file and other files show that the node must have had one.
@@ -105,7 +105,7 @@ func (f files) read(name string, value any) (found bool, err error) {
 	intact := decodeChecksummed(content, &header)
 	if intact && header.Format > fileFormat {
 		return false, fmt.Errorf("%s: %w (cluster format %d; this version reads up to %d)",
-			path, folder.ErrNewerFormat, header.Format, fileFormat)
+			path, datadir.ErrNewerFormat, header.Format, fileFormat)
 	}
 
 	if !decodeChecksummed(content, value) {
@@ -130,7 +130,7 @@ func (f files) checkMayBeMissing(name string) error {
 	}
 
 	if slices.Contains(names, votesFile) || slices.Contains(names, snapshotMetaFile) {
-		return fmt.Errorf("%s: %w: it is missing; %s", filepath.Join(f.dir, name), folder.ErrCorrupt, Advice)
+		return fmt.Errorf("%s: %w: it is missing; %s", filepath.Join(f.dir, name), datadir.ErrCorrupt, Advice)
 	}
 	return nil
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"qserver/e2e/support/faultfs"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestFilesCrash replaces a file, and cuts the power at every operation: it is the whole old one or the whole new one.
@@ -57,8 +57,8 @@ func TestFilesDamaged(t *testing.T) {
 			damaged := faultfs.New()
 			damaged.WriteFile("/cluster/"+identityFile, b)
 			var got identity
-			if _, err := (files{damaged, "/cluster"}).read(identityFile, &got); !errors.Is(err, folder.ErrCorrupt) {
-				t.Errorf("%s at byte %d: got %+v, %v, want %v", what, i, got, err, folder.ErrCorrupt)
+			if _, err := (files{damaged, "/cluster"}).read(identityFile, &got); !errors.Is(err, datadir.ErrCorrupt) {
+				t.Errorf("%s at byte %d: got %+v, %v, want %v", what, i, got, err, datadir.ErrCorrupt)
 			}
 		}
 	}

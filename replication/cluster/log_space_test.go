@@ -9,7 +9,7 @@ import (
 
 	"qserver/e2e/support/faultfs"
 	"qserver/e2e/support/testdisk"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // SetLogFull makes the node's disk count as full until its next entry.
@@ -45,14 +45,14 @@ func TestMembershipChangeOnFullDisk(t *testing.T) {
 func TestSetAsideKeepsSpaceForASnapshot(t *testing.T) {
 	dir, resize := testdisk.Small(t, 3<<20)
 	setAside := func() error {
-		if err := os.WriteFile(folder.TreePath(dir), make([]byte, 1<<20), 0o600); err != nil {
+		if err := os.WriteFile(datadir.TreePath(dir), make([]byte, 1<<20), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, err := SetAside(dir)
 		return err
 	}
 	first, second := setAside(), setAside()
-	if _, err := os.Stat(folder.TreePath(dir)); second == nil || err != nil {
+	if _, err := os.Stat(datadir.TreePath(dir)); second == nil || err != nil {
 		t.Errorf("the second call must fail and leave the tree: got %v, %v", second, err)
 	}
 	resize(8 << 20)

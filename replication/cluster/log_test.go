@@ -16,7 +16,7 @@ import (
 
 	"qserver/e2e/support/faultfs"
 	"qserver/e2e/support/testmode"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"
 )
@@ -468,8 +468,8 @@ func TestLogDamaged(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = openEntryLog(logDir, logOptions{fs: fs})
-	if !errors.Is(folder.Classify(err), folder.ErrCorrupt) {
-		t.Errorf("opened again: got %v, want %v", err, folder.ErrCorrupt)
+	if !errors.Is(datadir.Classify(err), datadir.ErrCorrupt) {
+		t.Errorf("opened again: got %v, want %v", err, datadir.ErrCorrupt)
 	}
 }
 

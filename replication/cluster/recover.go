@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"
 )
@@ -40,7 +40,7 @@ func CheckMember(dir string) (bool, error) {
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
-	if errors.Is(err, folder.ErrCorrupt) || errors.Is(err, folder.ErrNewerFormat) {
+	if errors.Is(err, datadir.ErrCorrupt) || errors.Is(err, datadir.ErrNewerFormat) {
 		return true, nil // only a node has such files
 	}
 	if err != nil {
@@ -70,7 +70,7 @@ func LastEntry(dir string) (Position, error) {
 // stoppedNode is the opened Raft log of a node that is not running. It holds the directory's lock until close.
 type stoppedNode struct {
 	dir  string
-	lock *folder.Lock
+	lock *datadir.Lock
 	log  *entryLog
 	last Position
 }
@@ -81,21 +81,21 @@ var ErrLogCorrupt = errors.New("the Raft log is corrupt")
 // wrapRaftLogError adds ErrLogCorrupt to an error that shows corruption, so that callers can tell a corrupt Raft log
 // from a corrupt store.
 func wrapRaftLogError(err error) error {
-	err = folder.Classify(err)
-	if errors.Is(err, folder.ErrCorrupt) {
+	err = datadir.Classify(err)
+	if errors.Is(err, datadir.ErrCorrupt) {
 		return fmt.Errorf("%w: %w", ErrLogCorrupt, err)
 	}
 	return err
 }
 
 // lockStopped locks the cluster files of a node that is not running.
-func lockStopped(dir string) (files, *folder.Lock, error) {
+func lockStopped(dir string) (files, *datadir.Lock, error) {
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
 	switch {
-	case errors.Is(err, folder.ErrNewerFormat):
+	case errors.Is(err, datadir.ErrNewerFormat):
 		return clusterFiles, nil, err
 	case err != nil:
 		// An unreadable identity must not prevent recovery, which does not need it.
@@ -103,7 +103,7 @@ func lockStopped(dir string) (files, *folder.Lock, error) {
 		return clusterFiles, nil, errors.New("it does not belong to a cluster")
 	}
 
-	lock, err := folder.Acquire(clusterFiles.dir)
+	lock, err := datadir.Acquire(clusterFiles.dir)
 	return clusterFiles, lock, err
 }
 
@@ -154,7 +154,7 @@ func requireRaftLogSegment(clusterFiles files) error {
 
 	isSegment := func(name string) bool { return filepath.Ext(name) == ".ulog" }
 	if !slices.ContainsFunc(names, isSegment) {
-		return fmt.Errorf("%w: %w: no segments in %s", folder.ErrCorrupt, ErrLogMissing, dir)
+		return fmt.Errorf("%w: %w: no segments in %s", datadir.ErrCorrupt, ErrLogMissing, dir)
 	}
 
 	return nil
@@ -220,7 +220,7 @@ func Recover(dir string, progress func(step string, done, total int64)) (recover
 
 	// Remove the cluster's files atomically, by a rename: a node with only some of them would forget its votes. The
 	// next start deletes whatever a crash leaves behind.
-	trashPath := folder.OutgoingPath(dir)
+	trashPath := datadir.OutgoingPath(dir)
 	clearErr := os.RemoveAll(trashPath)
 	renameErr := os.Rename(node.dir, trashPath)
 	syncErr := ulog.OS{}.SyncDir(dir)
@@ -247,7 +247,7 @@ func (m *stoppedNode) completeStore(
 		// entries: the store has this node's own records.
 		err = nil
 	} else if errors.Is(err, replica.ErrStream) { // the log lacks the entries that follow the store
-		err = fmt.Errorf("%w: %w", folder.ErrCorrupt, err)
+		err = fmt.Errorf("%w: %w", datadir.ErrCorrupt, err)
 	}
 
 	recovered.Messages = store.Stats().Items
@@ -298,7 +298,7 @@ func RecoverStore(
 
 	// Leave the cluster by moving its files aside.
 	suffix := time.Now().UTC().Format("-20060102-150405")
-	recovered.Kept = filepath.Join(dir, folder.CorruptClusterPrefix+suffix)
+	recovered.Kept = filepath.Join(dir, datadir.CorruptClusterPrefix+suffix)
 	if err := os.Rename(clusterFiles.dir, recovered.Kept); err != nil {
 		return recovered, err
 	}
@@ -310,7 +310,7 @@ func RecoverStore(
 func inspectStoppedStore(
 	dir string, progress func(step string, done, total int64),
 ) (recovered RecoveredStore, err error) {
-	if _, err := os.Stat(folder.TreePath(dir)); err != nil { // opening would create an empty store
+	if _, err := os.Stat(datadir.TreePath(dir)); err != nil { // opening would create an empty store
 		return recovered, err
 	}
 

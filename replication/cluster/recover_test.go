@@ -9,7 +9,7 @@ import (
 
 	"qserver/replication/cluster"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // runAlone runs the only server of a cluster on a data folder, enqueues messages and ends it.
@@ -20,11 +20,11 @@ func runAlone(t *testing.T, dir string, messages ...string) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := cluster.LastEntry(dir); !errors.Is(err, folder.ErrInUse) {
-			t.Errorf("LastEntry beside a running server: got %v, want %v", err, folder.ErrInUse)
+		if _, err := cluster.LastEntry(dir); !errors.Is(err, datadir.ErrInUse) {
+			t.Errorf("LastEntry beside a running server: got %v, want %v", err, datadir.ErrInUse)
 		}
-		if _, err := cluster.Recover(dir, nil); !errors.Is(err, folder.ErrInUse) {
-			t.Errorf("Recover beside a running server: got %v, want %v", err, folder.ErrInUse)
+		if _, err := cluster.Recover(dir, nil); !errors.Is(err, datadir.ErrInUse) {
+			t.Errorf("Recover beside a running server: got %v, want %v", err, datadir.ErrInUse)
 		}
 	})
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"qserver/internal/fspath"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -22,8 +22,8 @@ import (
 type asideKind string
 
 const (
-	unusableDirs asideKind = folder.AsidePrefix    // nothing suggests that the cluster lacks any of the records
-	divergedDirs asideKind = folder.DivergedPrefix // the cluster may lack some of the records
+	unusableDirs asideKind = datadir.AsidePrefix    // nothing suggests that the cluster lacks any of the records
+	divergedDirs asideKind = datadir.DivergedPrefix // the cluster may lack some of the records
 )
 
 // stagingDir returns the temporary subdirectory of dir that collects the node's files while they are being archived.
@@ -66,7 +66,7 @@ func (k asideKind) moveToStagingDir(dir string) error {
 		return err
 	}
 
-	for _, name := range folder.SetAsideNames() {
+	for _, name := range datadir.SetAsideNames() {
 		err := os.Rename(filepath.Join(dir, name), filepath.Join(staging, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("set %s aside: %w", name, err)
@@ -140,9 +140,9 @@ func SetAside(dir string) (aside string, err error) {
 	}
 
 	// If the size of the tree or the free space is unknown, assume that there is room.
-	tree, statErr := os.Stat(folder.TreePath(dir))
+	tree, statErr := os.Stat(datadir.TreePath(dir))
 	if statErr == nil && recently {
-		freeBytes, _, spaceErr := folder.Space(dir)
+		freeBytes, _, spaceErr := datadir.Space(dir)
 		shortOfSpace := spaceErr == nil && freeBytes < 2*tree.Size()
 		if shortOfSpace {
 			return "", fmt.Errorf("data was set aside recently, and another copy would fill the disk: "+

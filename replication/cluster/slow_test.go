@@ -12,7 +12,7 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/replication/cluster"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // Slow is not dead: whatever advances finishes, and is not sent twice.
@@ -227,7 +227,7 @@ func TestFrozenFollowerDoesNotBlockSnapshots(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		frozen.freeze()
-		if folder.SnapshotReady(frozen.dir) {
+		if datadir.SnapshotReady(frozen.dir) {
 			t.Fatal("the snapshot has arrived already")
 		}
 		other.loseData()

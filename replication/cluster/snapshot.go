@@ -15,7 +15,7 @@ import (
 
 	"qserver/internal/fspath"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -194,7 +194,7 @@ func (s *sink) Close() error {
 
 // snapshotWaits reports whether a received snapshot is ready for the store to install. Its error wraps ErrDisk.
 func (n *Node) snapshotWaits() (bool, error) {
-	waits, err := fspath.Exists(folder.IncomingTree(n.Dir))
+	waits, err := fspath.Exists(datadir.IncomingTree(n.Dir))
 	if err != nil {
 		return false, fmt.Errorf("%w: look for a received snapshot: %w", ErrDisk, err)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestLeaderThatCannotReadItsTreeYields checks that an empty node gets its snapshot from the next leader. The old one
@@ -23,7 +23,7 @@ func TestLeaderThatCannotReadItsTreeYields(t *testing.T) {
 
 		const wholeFile = 1 << 30
 		metaBytes := 2 * int64(os.Getpagesize())
-		heal := testdisk.FailMappedReads(t, folder.TreePath(leader.dir), metaBytes, wholeFile)
+		heal := testdisk.FailMappedReads(t, datadir.TreePath(leader.dir), metaBytes, wholeFile)
 		defer heal()
 
 		follower.start()

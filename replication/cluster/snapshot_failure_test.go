@@ -12,7 +12,7 @@ import (
 	"qserver/e2e/support/faultfs"
 	"qserver/replication/cluster"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // failAlways fails every operation of one kind on the named file with err.
@@ -131,7 +131,7 @@ func TestSnapshotOnFullDiskWarnsOnce(t *testing.T) {
 func TestStatusNamesLeaderThatCannotCreateSnapshot(t *testing.T) {
 	for cause, provoke := range map[syscall.Errno]func(leader *member) (mend func()){
 		syscall.ENOTDIR: func(leader *member) func() {
-			outgoing := folder.OutgoingPath(leader.dir)
+			outgoing := datadir.OutgoingPath(leader.dir)
 			leader.g.require(os.RemoveAll(outgoing))
 			leader.g.require(os.WriteFile(outgoing, nil, 0o600))
 			return func() { leader.g.require(os.Remove(outgoing)) }

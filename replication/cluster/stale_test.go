@@ -12,7 +12,7 @@ import (
 	"qserver/e2e/support/faultfs"
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // settledGroup returns a cluster of three, its leader and its followers.
@@ -75,7 +75,7 @@ func TestFailedSnapshotIsNotLeftForLater(t *testing.T) {
 		})
 		follower.start()
 		<-failed
-		if time.Sleep(5 * time.Second); folder.SnapshotReady(follower.dir) {
+		if time.Sleep(5 * time.Second); datadir.SnapshotReady(follower.dir) {
 			t.Error("the snapshot still waits to be installed")
 		}
 		follower.fs.Inject(nil)

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/e2e/support/faultfs"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // supervisor stops, crashes and restarts one node for the scheduler. While it runs, nobody else may start or end the node.
@@ -157,7 +157,7 @@ func (v *supervisor) run(rng *rand.Rand) {
 // the tree but not the logs, so it cannot be interrupted like the other recoveries.
 func (v *supervisor) interruptSetAside(rng *rand.Rand) {
 	v.count(v.m.at, "crash in setting aside")
-	part, names := filepath.Join(v.m.dir, folder.AsidePrefix+".part"), folder.SetAsideNames()
+	part, names := filepath.Join(v.m.dir, datadir.AsidePrefix+".part"), datadir.SetAsideNames()
 	err := os.Mkdir(part, 0o700)
 	for _, name := range names[:rng.IntN(len(names)+1)] {
 		if e := os.Rename(filepath.Join(v.m.dir, name), filepath.Join(part, name)); !errors.Is(e, fs.ErrNotExist) {

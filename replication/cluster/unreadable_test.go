@@ -13,7 +13,7 @@ import (
 
 	"qserver/e2e/support/faultfs"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"
 )
@@ -175,7 +175,7 @@ func TestUnopenableSnapshotIsRemoved(t *testing.T) {
 	defer store.Close()
 
 	// Replace the file with a link to itself while it is being written.
-	pattern := filepath.Join(folder.OutgoingPath(dir), "*")
+	pattern := filepath.Join(datadir.OutgoingPath(dir), "*")
 	reader := snapshotReader{node: &Node{store: store}, onProgress: func() {
 		paths, _ := filepath.Glob(pattern)
 		for _, path := range paths {

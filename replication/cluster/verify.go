@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -65,7 +65,7 @@ type inventory struct {
 
 // fileMismatchError returns a corruption error for a file that contradicts the node's other files.
 func fileMismatchError(path, format string, args ...any) error {
-	return fmt.Errorf("%w: %s: %s", folder.ErrCorrupt, path, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: %s: %s", datadir.ErrCorrupt, path, fmt.Sprintf(format, args...))
 }
 
 // errStoreAhead marks a store with records that its Raft log lacks. Lost segments cause that, but so does a leader that
@@ -80,7 +80,7 @@ func storeAheadError(logDir, format string, args ...any) error {
 
 // verify checks that the node's files agree with each other, and returns the first contradiction. That reveals a
 // missing or outdated file. storeExtent tells how far the store's records reach, and is nil if that is unknown.
-func (v *inventory) verify(storeExtent *folder.Extent) error {
+func (v *inventory) verify(storeExtent *datadir.Extent) error {
 	if _, err := v.read(snapshotMetaFile, &v.snapshot); err != nil {
 		return err
 	}
@@ -146,14 +146,14 @@ const firstSnapshotIndex = 2
 //
 // The store consists of a tree file and the update log, and numbers its records by LSN. The Raft log numbers its
 // entries by index, and each entry holds a range of LSNs.
-func (v *inventory) verifyStore(stored folder.Extent) error {
+func (v *inventory) verifyStore(stored datadir.Extent) error {
 	dataDir := filepath.Dir(v.dir)
 	raftLogDir := filepath.Join(v.dir, logDirName)
 	snapshotIndex := v.snapshot.Index
 	justInstalled := !stored.Written // it has received no record since it was created or installed from a snapshot
 
 	if stored.Absent && snapshotIndex > 0 {
-		return fileMismatchError(folder.TreePath(dataDir), "the tree and the update log are missing")
+		return fileMismatchError(datadir.TreePath(dataDir), "the tree and the update log are missing")
 	}
 
 	// The Raft log should continue where the snapshot ends. A gap is normal only after the cluster's first snapshot, or
@@ -172,7 +172,7 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	// The store must not be too far behind: Raft replays no records that it has dropped, or that the snapshot covers.
 	minStoreLSN, raftLogEndLSN := v.lsnBounds()
 	if stored.LSN < minStoreLSN {
-		updateLogDir := folder.LogPath(dataDir)
+		updateLogDir := datadir.LogPath(dataDir)
 		return fileMismatchError(updateLogDir,
 			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated",
 			stored.LSN, minStoreLSN)
@@ -221,7 +221,7 @@ const Advice = "once the other nodes have a leader, move the data away and start
 // VerifyStore checks that the node's files agree with the store and with each other. If they do not, its error wraps
 // storage.ErrCorrupt. storage.Open calls it. Once it has succeeded it checks nothing, because the files are then in
 // use.
-func (n *Node) VerifyStore(storeExtent folder.Extent) error {
+func (n *Node) VerifyStore(storeExtent datadir.Extent) error {
 	if n.raftLog.verified {
 		return nil
 	}
@@ -244,7 +244,7 @@ func (n *Node) VerifyStore(storeExtent folder.Extent) error {
 // CheckFiles verifies the cluster files in the data directory of a stopped node as a start does, without changing them.
 // Unless storeExtent is nil, it also compares them with the message store's last LSN. The error for missing or corrupt
 // files wraps storage.ErrCorrupt.
-func CheckFiles(dir string, storeExtent *folder.Extent) error {
+func CheckFiles(dir string, storeExtent *datadir.Extent) error {
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
@@ -255,7 +255,7 @@ func CheckFiles(dir string, storeExtent *folder.Extent) error {
 		return nil // not a node of a cluster
 	}
 
-	lock, err := folder.Acquire(clusterFiles.dir)
+	lock, err := datadir.Acquire(clusterFiles.dir)
 	if err != nil {
 		return err
 	}
@@ -275,7 +275,7 @@ func CheckFiles(dir string, storeExtent *folder.Extent) error {
 	// Verify the Raft log while indexing its entries, and then compare the files with each other.
 	err = ulog.CheckAll(filepath.Join(clusterFiles.dir, logDirName), clusterFiles.fs, onDisk.log.replay)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return folder.Classify(err) // wraps corruption in ErrCorrupt
+		return datadir.Classify(err) // wraps corruption in ErrCorrupt
 	}
 
 	return onDisk.verify(storeExtent)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -55,7 +55,7 @@ func openVotes(clusterFiles files, fresh bool, onFailure func(error)) (*votes, e
 	return voteStore, nil
 }
 
-var errNoVotes = fmt.Errorf("%w: it is missing", folder.ErrCorrupt)
+var errNoVotes = fmt.Errorf("%w: it is missing", datadir.ErrCorrupt)
 
 // readVotes loads the node's Raft term and last vote from their file, which it opens with the given os.OpenFile flag.
 // The caller must close the result.

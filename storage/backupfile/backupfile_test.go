@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 func must(t *testing.T, err error) {
@@ -96,7 +96,7 @@ func TestEveryChangeIsDetected(t *testing.T) {
 	refused := func(what string, at int, changed []byte) {
 		t.Helper()
 		partial, err := copyOf(changed)
-		if !errors.Is(err, folder.ErrCorrupt) {
+		if !errors.Is(err, datadir.ErrCorrupt) {
 			t.Errorf("%s %d: got %v", what, at, err)
 		}
 		if _, err := copyOf(partial); err == nil {
@@ -122,7 +122,7 @@ func TestEveryChangeIsDetected(t *testing.T) {
 
 func TestNewerVersion(t *testing.T) {
 	preamble := le.AppendUint32([]byte(magic), version+1)
-	if _, err := copyOf(le.AppendUint32(preamble, crc32.Checksum(preamble, castagnoli))); !errors.Is(err, folder.ErrNewerFormat) {
+	if _, err := copyOf(le.AppendUint32(preamble, crc32.Checksum(preamble, castagnoli))); !errors.Is(err, datadir.ErrNewerFormat) {
 		t.Errorf("a backup of the next version: got %v, want ErrNewerFormat", err)
 	}
 }

@@ -12,11 +12,11 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
-// Errors of a Reader. These, and the errors for corrupt files, wrap folder.ErrCorrupt. The error for a file in a newer
-// format wraps folder.ErrNewerFormat.
+// Errors of a Reader. These, and the errors for corrupt files, wrap datadir.ErrCorrupt. The error for a file in a newer
+// format wraps datadir.ErrNewerFormat.
 var (
 	ErrNoBackup  error = invalid("not a qserver backup")
 	ErrTruncated error = invalid("the backup is truncated")
@@ -25,7 +25,7 @@ var (
 type invalid string
 
 func (e invalid) Error() string { return string(e) }
-func (e invalid) Unwrap() error { return folder.ErrCorrupt }
+func (e invalid) Unwrap() error { return datadir.ErrCorrupt }
 
 // ErrFailed is wrapped by the error for a backup that its server could not complete.
 var ErrFailed error = invalid("the server could not complete the backup")
@@ -81,7 +81,7 @@ func (r *Reader) readPreamble() error {
 	fileVersion := le.Uint32(r.rawFrame[len(magic):])
 	if fileVersion > version {
 		return fmt.Errorf("%w (backup format %d; this version reads up to %d)",
-			folder.ErrNewerFormat, fileVersion, version)
+			datadir.ErrNewerFormat, fileVersion, version)
 	}
 
 	r.rawHeader = slices.Clone(r.rawFrame)

@@ -5,7 +5,7 @@ import (
 	"log/slog"
 
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // AbortBatches aborts the unfinished batches of the snapshot at path, which lacks the members that joined after it was
@@ -13,12 +13,12 @@ import (
 func AbortBatches(path string) (int, error) {
 	file, err := checkpoint.Open(path, slog.New(slog.DiscardHandler))
 	if err != nil {
-		return 0, folder.Classify(err)
+		return 0, datadir.Classify(err)
 	}
 
 	batches, err := file.JobBatches()
 	if err == nil {
 		_, err = file.AbortJobBatches()
 	}
-	return len(batches), folder.Classify(errors.Join(err, file.Close()))
+	return len(batches), datadir.Classify(errors.Join(err, file.Close()))
 }

@@ -12,7 +12,7 @@ import (
 
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
@@ -134,7 +134,7 @@ func corrupted(image testdisk.Image, text string) testdisk.Image {
 func editRow(t *testing.T, image testdisk.Image, table int, text string, edit func([]byte) []byte) testdisk.Image {
 	t.Helper()
 	dir := image.Write(t)
-	file, err := tree.Open(folder.TreePath(dir), tree.Options{Tables: schema.Specs()})
+	file, err := tree.Open(datadir.TreePath(dir), tree.Options{Tables: schema.Specs()})
 	must(t, err)
 
 	var key, value []byte
@@ -276,7 +276,7 @@ func TestRepairLeavesNoMembersToAReusedID(t *testing.T) {
 	_, err := Repair(dir, false, nil, nil)
 	must(t, err)
 
-	scan := treeScan{source: folder.TreePath(dir)}
+	scan := treeScan{source: datadir.TreePath(dir)}
 	must(t, scan.read(nil))
 	if len(scan.batches.byID) > 0 {
 		t.Errorf("the tree still refers to %d batches, want none", len(scan.batches.byID))
@@ -299,9 +299,9 @@ func TestDefragAndRestoreKeepBatches(t *testing.T) {
 		return err
 	}))
 	restored := t.TempDir()
-	must(t, os.WriteFile(folder.TreePath(restored), backup.Bytes(), 0o600))
-	report, err := CheckSnapshot(t.Context(), folder.TreePath(restored), nil)
-	must(t, errors.Join(err, PrepareSnapshot(folder.TreePath(restored), report, nil)))
+	must(t, os.WriteFile(datadir.TreePath(restored), backup.Bytes(), 0o600))
+	report, err := CheckSnapshot(t.Context(), datadir.TreePath(restored), nil)
+	must(t, errors.Join(err, PrepareSnapshot(datadir.TreePath(restored), report, nil)))
 
 	wantResults := map[string]string{"defrag": "a closed 3/3, b closed 3/3", "restore": "a aborted 3/3, b aborted 3/3"}
 	for name, dir := range map[string]string{"defrag": defragged, "restore": restored} {

@@ -12,7 +12,7 @@ import (
 	"qserver/internal/fspath"
 	"qserver/internal/wallclock"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/replica"
 	"qserver/storage/schema"
@@ -23,9 +23,9 @@ import (
 // Defrag checkpoints the update log, deletes the segments that neither a slave nor a rejoin needs, erases the errors of expired
 // handled failures, and compacts the tree. It returns the size of the tree and the log before and after.
 // An interruption loses nothing. It fails if the directory is in use. If the tree is corrupt, it changes nothing, and
-// the error wraps folder.ErrCorrupt.
+// the error wraps datadir.ErrCorrupt.
 func Defrag(dir string, progress Progress) (before, after int64, err error) {
-	lock, err := folder.AcquireExisting(dir)
+	lock, err := datadir.AcquireExisting(dir)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -37,20 +37,20 @@ func Defrag(dir string, progress Progress) (before, after int64, err error) {
 
 	treeBytes, logBytes, err := fileSizes(dir)
 	if err != nil {
-		return 0, 0, folder.Classify(err)
+		return 0, 0, datadir.Classify(err)
 	}
 	before = treeBytes + logBytes
 
 	if err := verifyTree(dir, progress); err != nil {
-		return before, before, folder.Classify(err)
+		return before, before, datadir.Classify(err)
 	}
 	if err := compactFiles(dir, logBytes, progress); err != nil {
-		return before, before, folder.Classify(err)
+		return before, before, datadir.Classify(err)
 	}
 
 	treeBytes, logBytes, err = fileSizes(dir)
 	if err != nil {
-		return before, 0, folder.Classify(err)
+		return before, 0, datadir.Classify(err)
 	}
 	return before, treeBytes + logBytes, nil
 }
@@ -58,7 +58,7 @@ func Defrag(dir string, progress Progress) (before, after int64, err error) {
 // verifyTree fails if the tree has a corrupt row. A compaction would drop it, whereas a repair keeps the original file,
 // and can use the log.
 func verifyTree(dir string, progress Progress) error {
-	file, err := tree.Open(folder.TreePath(dir), tree.Options{Tables: schema.Specs()})
+	file, err := tree.Open(datadir.TreePath(dir), tree.Options{Tables: schema.Specs()})
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func compactFiles(dir string, logBytes int64, progress Progress) error {
 	// Leave the log alone in a backup, which the server recognizes by its missing log, and if a received snapshot
 	// (a "copy") is about to replace it.
 	isBackup := logBytes <= 0
-	hasSnapshot, err := fspath.Exists(folder.IncomingTree(dir))
+	hasSnapshot, err := fspath.Exists(datadir.IncomingTree(dir))
 	if err != nil {
 		return err
 	}
@@ -85,13 +85,13 @@ func compactFiles(dir string, logBytes int64, progress Progress) error {
 		}
 
 		// Erase the expired error texts of failed jobs, so that the compacted file does not contain them.
-		if err := checkpoint.EditAdmin(folder.TreePath(dir), eraseExpiredFailure); err != nil {
+		if err := checkpoint.EditAdmin(datadir.TreePath(dir), eraseExpiredFailure); err != nil {
 			return err
 		}
 	}
 
 	opts := tree.Options{Tables: schema.Specs()}
-	_, _, err = tree.Defrag(folder.TreePath(dir), opts, stepProgress(progress, "defrag"))
+	_, _, err = tree.Defrag(datadir.TreePath(dir), opts, stepProgress(progress, "defrag"))
 	return err
 }
 
@@ -117,7 +117,7 @@ func eraseExpiredFailure(key string, value []byte) []byte {
 
 // fileSizes returns the sizes of the tree and of the update log in dir. A missing log has size 0.
 func fileSizes(dir string) (treeBytes, logBytes int64, err error) {
-	files, err := os.ReadDir(folder.LogPath(dir))
+	files, err := os.ReadDir(datadir.LogPath(dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, 0, err
 	}
@@ -130,7 +130,7 @@ func fileSizes(dir string) (treeBytes, logBytes int64, err error) {
 		logBytes += info.Size()
 	}
 
-	info, err := os.Stat(folder.TreePath(dir))
+	info, err := os.Stat(datadir.TreePath(dir))
 	if err != nil {
 		return 0, 0, err
 	}
@@ -143,12 +143,12 @@ func trimLog(dir string, progress Progress) (err error) {
 	discard := slog.New(slog.DiscardHandler)
 
 	// Keep the log for every slave, however far it lags, because only the server knows the limit for that.
-	retention, err := replica.LoadRetention(folder.SlavesPath(dir), replica.Limits{Bytes: math.MaxInt64}, discard)
+	retention, err := replica.LoadRetention(datadir.SlavesPath(dir), replica.Limits{Bytes: math.MaxInt64}, discard)
 	if err != nil {
 		return err
 	}
 
-	treeFile, err := checkpoint.Open(folder.TreePath(dir), discard)
+	treeFile, err := checkpoint.Open(datadir.TreePath(dir), discard)
 	if err != nil {
 		return err
 	}
@@ -193,15 +193,15 @@ func trimLog(dir string, progress Progress) (err error) {
 // openLogAtCheckpoint opens the log of dir where the checkpoint base ended, and keeps the older segments. Like any
 // recovery, it continues the log in a small segment.
 func openLogAtCheckpoint(dir string, base schema.Base, progress Progress) (*ulog.Log, error) {
-	if err := folder.UnmarkIfCacheSurvived(dir, ulog.OS{}); err != nil {
+	if err := datadir.UnmarkIfCacheSurvived(dir, ulog.OS{}); err != nil {
 		return nil, err
 	}
-	if err := folder.MarkIncompleteIfCopied(dir, ulog.OS{}, base.Position.LSN); err != nil {
+	if err := datadir.MarkIncompleteIfCopied(dir, ulog.OS{}, base.Position.LSN); err != nil {
 		return nil, err
 	}
 
 	opts := ulog.Options{KeepOld: true, Progress: stepProgress(progress, "reading the update log")}
-	log, _, err := ulog.Open(folder.LogPath(dir), base.Position, base.Place, opts, nil /* replay */)
+	log, _, err := ulog.Open(datadir.LogPath(dir), base.Position, base.Place, opts, nil /* replay */)
 	return log, err
 }
 
@@ -243,12 +243,12 @@ func suspendDedupExpiryIfReplica(file *checkpoint.File) error {
 
 // hasReplicated reports whether dir has ever had a slave or a master, outside a cluster. The slaves file outlasts its entries.
 func hasReplicated(dir string, file *checkpoint.File) (bool, error) {
-	isClusterNode, err := fspath.Exists(filepath.Join(dir, folder.ClusterName))
+	isClusterNode, err := fspath.Exists(filepath.Join(dir, datadir.ClusterName))
 	if err != nil || isClusterNode {
 		return false, err
 	}
 
-	if _, err := os.Stat(folder.SlavesPath(dir)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(datadir.SlavesPath(dir)); !errors.Is(err, fs.ErrNotExist) {
 		return true, err
 	}
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
@@ -57,7 +57,7 @@ func (c *checker) compareKeys(q *checkedQueue) {
 	if q.wantJobKeys != q.haveJobKeys {
 		what := fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index",
 			q.Name, q.wantJobKeys.rows, q.haveJobKeys.rows)
-		c.addProblem(Problem{File: folder.TreePath(c.dir), Offset: unknown, What: what})
+		c.addProblem(Problem{File: datadir.TreePath(c.dir), Offset: unknown, What: what})
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"os"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
@@ -46,7 +46,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 		return openDiverged(path, from)
 	}
 
-	logDir := folder.LogPath(path)
+	logDir := datadir.LogPath(path)
 	_, err = os.Stat(logDir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("%s is not a qserver data directory: %w", path, err)
@@ -58,7 +58,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 	// The log can be read without the queues' names, so a tree that is in use, missing or corrupt is no obstacle.
 	names, err := queueNames(path)
 	if err != nil && !isTreeUnavailable(err) {
-		return nil, folder.Classify(err)
+		return nil, datadir.Classify(err)
 	}
 
 	tailer, err := ulog.OpenTailer(logDir, ulog.OS{}, from)
@@ -70,22 +70,22 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 
 // isTreeUnavailable reports whether err means that the tree is in use, missing or corrupt.
 func isTreeUnavailable(err error) bool {
-	return errors.Is(err, folder.ErrInUse) ||
+	return errors.Is(err, datadir.ErrInUse) ||
 		errors.Is(err, os.ErrNotExist) ||
-		errors.Is(folder.Classify(err), folder.ErrCorrupt)
+		errors.Is(datadir.Classify(err), datadir.ErrCorrupt)
 }
 
 // queueNames locks a data directory and reads the queue names, by number, from its tree. The map is usable even
 // after an error.
 func queueNames(dir string) (map[uint32]string, error) {
 	names := make(map[uint32]string)
-	lock, err := folder.AcquireExisting(dir)
+	lock, err := datadir.AcquireExisting(dir)
 	if err != nil {
 		return names, err
 	}
 	defer lock.Close()
 
-	t, err := tree.Open(folder.TreePath(dir), tree.Options{Tables: schema.Specs()})
+	t, err := tree.Open(datadir.TreePath(dir), tree.Options{Tables: schema.Specs()})
 	if err != nil {
 		return names, err
 	}
@@ -112,7 +112,7 @@ func (r *LogReader) Next() (*LogRecord, error) {
 	for {
 		rec, err := r.next()
 		if err != nil {
-			return nil, folder.Classify(err)
+			return nil, datadir.Classify(err)
 		}
 
 		r.rec = LogRecord{Position: rec.Position, Gap: rec.Gap}
@@ -122,7 +122,7 @@ func (r *LogReader) Next() (*LogRecord, error) {
 
 		// Decode the records before r.from too, to learn the names of the queues that they create.
 		if err := r.decode(rec); err != nil {
-			return nil, folder.Classify(err)
+			return nil, datadir.Classify(err)
 		}
 		if rec.LSN >= r.from {
 			return &r.rec, nil

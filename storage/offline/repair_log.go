@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/ulog"
@@ -17,7 +17,7 @@ import (
 // cut, the log ends at the first corruption. Otherwise the intact records after it are kept.
 func (r *repair) repairLog(dir string, disk ulog.FS, scan *treeScan, cut bool) error {
 	base := &scan.base
-	logDir := folder.LogPath(dir)
+	logDir := datadir.LogPath(dir)
 	if err := disk.MkdirAll(logDir); err != nil { // the whole log may be lost
 		return err
 	}
@@ -47,7 +47,7 @@ func (r *repair) repairLog(dir string, disk ulog.FS, scan *treeScan, cut bool) e
 		if err := retryAfterIOError(func() error { return skipReceipts(scan.repairedPath(), receipts) }); err != nil {
 			return err
 		}
-		if err := folder.MarkIncomplete(dir, ulog.OS{}); err != nil { // the next start skips the lost message IDs
+		if err := datadir.MarkIncomplete(dir, ulog.OS{}); err != nil { // the next start skips the lost message IDs
 			return err
 		}
 	}
@@ -100,7 +100,7 @@ func (r *repair) installLog(dir string, staged *stagingFS, dropped []string) err
 		if slices.Contains(dropped, move.to) {
 			r.Kept = append(r.Kept, move.to)
 		}
-		if err := staged.SyncDir(folder.LogPath(dir)); err != nil {
+		if err := staged.SyncDir(datadir.LogPath(dir)); err != nil {
 			return err
 		}
 	}
@@ -177,7 +177,7 @@ func (s *stagingFS) describeUnreadable(dir string, base *schema.Base, lostEnd bo
 
 // replaceWithReadableCopy replaces the segment at path with a copy that has zeros for its unreadable blocks.
 func (r *repair) replaceWithReadableCopy(dir, path string, rescue *rescueFS) error {
-	copyPath := folder.TreePath(dir) + readableSuffix
+	copyPath := datadir.TreePath(dir) + readableSuffix
 	err := rescue.copyFile(path, copyPath)
 	if err == nil {
 		err = r.replaceCorrupt(path, copyPath)

@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
 	"qserver/storage/ulog"
@@ -23,7 +23,7 @@ const undoneCheckpoint = "possibly the last checkpoint, whose meta page is lost:
 // By invariant I1, a complete tree is right if the log continues from its position and chain. That excludes every stale
 // root. If a crash has left two such trees, the earlier one was committed.
 func (s *treeScan) recoverCheckpoint(disk *rescueFS, progress Progress) error {
-	logDir := folder.LogPath(filepath.Dir(s.path))
+	logDir := datadir.LogPath(filepath.Dir(s.path))
 	if suffices, err := logContinues(logDir, disk, s.base); err != nil || suffices {
 		return err
 	}

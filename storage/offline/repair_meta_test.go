@@ -14,7 +14,7 @@ import (
 
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -109,14 +109,14 @@ func TestLostMetaPageCostsNoJobs(t *testing.T) {
 		if report, err := Check(dir, nil); err != nil || len(report.Problems) == 0 {
 			t.Errorf("check: got %v, %v; want problems", report.Problems, err)
 		}
-		if _, err := storage.OpenPassive(dir, storage.Options{}); !errors.Is(err, folder.ErrCorrupt) {
-			t.Fatalf("start: got %v; want %v", err, folder.ErrCorrupt)
+		if _, err := storage.OpenPassive(dir, storage.Options{}); !errors.Is(err, datadir.ErrCorrupt) {
+			t.Fatalf("start: got %v; want %v", err, datadir.ErrCorrupt)
 		}
 		assertAllJobs(t, ulog.OS{}, dir, recovered)
 
 		if metaID > 0 { // a repair never gives up a file's first block
 			dir = s.after.Write(t)
-			assertAllJobs(t, badBlock(t, folder.TreePath(dir), int64(s.metaOffset)), dir, recovered)
+			assertAllJobs(t, badBlock(t, datadir.TreePath(dir), int64(s.metaOffset)), dir, recovered)
 		}
 
 		// The surviving transaction is used if it is the newer one, or if the other was never committed.
@@ -169,7 +169,7 @@ func TestSearchForCheckpointShowsProgress(t *testing.T) {
 	dir := withoutMeta(s.after, s.metaOffset).Write(t)
 
 	const pagesPerReport = 1024
-	must(t, os.Truncate(folder.TreePath(dir), 2*pagesPerReport*treePage))
+	must(t, os.Truncate(datadir.TreePath(dir), 2*pagesPerReport*treePage))
 
 	shown := make(map[string]bool)
 	_, err := Repair(dir, false, func(step string, _, _ int64) { shown[step] = true }, nil)

@@ -20,7 +20,7 @@ import (
 
 	"qserver/e2e/support/testdisk"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -157,7 +157,7 @@ func TestRepairLosesOnlyAnUnreadablePage(t *testing.T) {
 	counted := 0
 	for offset := int64(treePage); offset < int64(len(image["tree"])); offset += treePage {
 		dir := image.Write(t)
-		report, err := repairOn(badBlock(t, folder.TreePath(dir), offset), dir, false, nil)
+		report, err := repairOn(badBlock(t, datadir.TreePath(dir), offset), dir, false, nil)
 		must(t, err)
 
 		lost, total := lostJobs(t, dir)
@@ -185,7 +185,7 @@ func TestRepairSaysWhatItCannotCount(t *testing.T) {
 
 	// Every version of the page with the queues' rows is lost, and no log can recreate them.
 	disk := badDisk{fails: func(path string, from, to int64) bool {
-		for page := from / treePage * treePage; path == folder.TreePath(dir) && page < to; page += treePage {
+		for page := from / treePage * treePage; path == datadir.TreePath(dir) && page < to; page += treePage {
 			readsHeader := page >= from && page < int64(len(image["tree"]))
 			if readsHeader && bytes.Contains(image["tree"][page:][:treePage], []byte("mail")) {
 				return true
@@ -246,7 +246,7 @@ func TestRepairChangesNothingOnAFailingDisk(t *testing.T) {
 	} {
 		dir := image.Write(t)
 		report, err := repairOn(badDisk{fails: fails}, dir, false, nil)
-		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrCorrupt) || len(report.Kept)+len(report.Missing) > 0 {
+		if !errors.Is(err, syscall.EIO) || errors.Is(err, datadir.ErrCorrupt) || len(report.Kept)+len(report.Missing) > 0 {
 			t.Errorf("%s fails: got %+v, %v; want only an I/O error", name, report, err)
 		}
 		assertUnchanged(t, dir, image)
@@ -315,7 +315,7 @@ func TestInterruptedRepairStillReportsItsLosses(t *testing.T) {
 	dir := image.Write(t)
 	page := bytes.LastIndex(image["tree"], fmt.Appendf(nil, "job %0*d", jobBytes-4, jobsPerQueue/2)) / treePage
 	var first repair
-	must(t, first.repairFiles(badBlock(t, folder.TreePath(dir), int64(page*treePage)), dir, false, nil))
+	must(t, first.repairFiles(badBlock(t, datadir.TreePath(dir), int64(page*treePage)), dir, false, nil))
 
 	second, err := Repair(dir, false, nil, nil)
 	must(t, err)
@@ -336,7 +336,7 @@ func TestFailedReadOfDivergedRecordsIsNotDamage(t *testing.T) {
 		if err == nil {
 			_, err = (&divergedReader{in: in, size: int64(file.Len())}).next()
 		}
-		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrCorrupt) {
+		if !errors.Is(err, syscall.EIO) || errors.Is(err, datadir.ErrCorrupt) {
 			t.Errorf("after %d bytes: got %v; want an I/O error", readable, err)
 		}
 	}
@@ -398,7 +398,7 @@ func (d unsyncableDir) SyncDir(path string) error {
 // The data looks intact if an earlier repair has renamed a new tree or segment, and was killed or failed before the fsync.
 func TestRepairOfIntactDataSyncsTheDirectories(t *testing.T) {
 	dir := storeImage(t, true).Write(t)
-	for _, path := range []string{dir, folder.LogPath(dir)} {
+	for _, path := range []string{dir, datadir.LogPath(dir)} {
 		if _, err := repairOn(unsyncableDir{path: path}, dir, false, nil); !errors.Is(err, syscall.EIO) {
 			t.Errorf("%s: got %v, want the error of the fsync", path, err)
 		}

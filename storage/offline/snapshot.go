@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/schema"
 )
 
@@ -21,17 +21,17 @@ type SnapshotReport struct {
 }
 
 // CheckSnapshot verifies every row of a tree file that has no update log. The error for a corrupt one wraps
-// folder.ErrCorrupt.
+// datadir.ErrCorrupt.
 func CheckSnapshot(ctx context.Context, path string, progress Progress) (SnapshotReport, error) {
 	c := &checker{queues: make(map[uint32]*checkedQueue), isSnapshot: true}
 	if err := c.checkSnapshotRows(ctx, path, progress); err != nil {
-		return SnapshotReport{}, folder.Classify(err)
+		return SnapshotReport{}, datadir.Classify(err)
 	}
 
 	// Rows that the server had already lost do not make the snapshot corrupt. tree.Check lists them last, so the first
 	// problem is a real one.
 	if problems := c.report.Problems; len(problems) > c.lossProblems {
-		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrCorrupt, problems[0].What)
+		return SnapshotReport{}, fmt.Errorf("%w: %s", datadir.ErrCorrupt, problems[0].What)
 	}
 	return c.snapshotReport(), nil
 }
@@ -90,7 +90,7 @@ func (c *checker) snapshotReport() SnapshotReport {
 func PrepareSnapshot(path string, report SnapshotReport, progress Progress) error {
 	if report.Lossy {
 		if err := repairSnapshot(path, progress); err != nil {
-			return folder.Classify(err)
+			return datadir.Classify(err)
 		}
 	}
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestKeepCorruptReportsFailedLookup checks that the search for a free name ends if no name can be looked up.
@@ -47,7 +47,7 @@ func TestCheckNeedsToKnowOfASnapshot(t *testing.T) {
 
 // TestRepairNeedsToKnowTheRole checks that Repair does not take a cluster node for a standalone server after an error.
 func TestRepairNeedsToKnowTheRole(t *testing.T) {
-	dir := storeWithUnreadable(t, folder.ClusterName)
+	dir := storeWithUnreadable(t, datadir.ClusterName)
 	if _, err := Repair(dir, false, func(string, int64, int64) {}, nil); !errors.Is(err, syscall.ELOOP) {
 		t.Errorf("Repair with an unreadable cluster directory: got %v, want %v", err, syscall.ELOOP)
 	}

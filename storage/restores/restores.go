@@ -14,7 +14,7 @@ import (
 	"strconv"
 
 	"qserver/internal/fspath"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -57,7 +57,7 @@ func Abandon(dir string, names []string) error {
 		if err := (ulog.OS{}).MkdirAll(sibling); err != nil {
 			return err
 		}
-		if err := folder.WriteFile(filepath.Join(sibling, abandonedFile), nil); err != nil {
+		if err := datadir.WriteFile(filepath.Join(sibling, abandonedFile), nil); err != nil {
 			return err
 		}
 	}
@@ -89,25 +89,25 @@ func CheckCurrent(dir string) error {
 
 // wasKilled reports whether dir has the remains of a restore that no longer runs. No server can have used them.
 func wasKilled(dir string) bool {
-	unfinished := func() bool { return errors.Is(folder.RefuseUnfinishedRestore(dir), folder.ErrUnfinishedRestore) }
+	unfinished := func() bool { return errors.Is(datadir.RefuseUnfinishedRestore(dir), datadir.ErrUnfinishedRestore) }
 	if !unfinished() {
 		return false
 	}
 
-	lock, err := folder.Acquire(dir)
+	lock, err := datadir.Acquire(dir)
 	if err == nil {
 		defer lock.Close()
 	}
-	return !errors.Is(err, folder.ErrInUse) && unfinished() // it may have finished just now
+	return !errors.Is(err, datadir.ErrInUse) && unfinished() // it may have finished just now
 }
 
 // CheckFilled returns an error if dir is meant for a restore, but has no data.
 func CheckFilled(dir string) error {
-	if Number(dir) == 0 || !folder.TreeMissing(dir) {
+	if Number(dir) == 0 || !datadir.TreeMissing(dir) {
 		return nil
 	}
 
-	hasLog, err := fspath.Taken(folder.LogPath(dir))
+	hasLog, err := fspath.Taken(datadir.LogPath(dir))
 	if err != nil || hasLog {
 		return err
 	}
@@ -123,7 +123,7 @@ func Replaced(dir string) ([]string, error) {
 
 	others, err := siblings(dir)
 	return slices.DeleteFunc(others, func(other string) bool {
-		return Number(other) >= Number(dir) || folder.TreeMissing(other)
+		return Number(other) >= Number(dir) || datadir.TreeMissing(other)
 	}), err
 }
 

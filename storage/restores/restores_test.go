@@ -8,7 +8,7 @@ import (
 	"testing"
 	"testing/fstest"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // volume returns a directory with the given files.
@@ -53,7 +53,7 @@ func TestUnfinishedRestoreCountsOnlyWhileItRuns(t *testing.T) {
 	wantRefusal(t, "beside a killed restore", CheckCurrent(first), "")
 	wantRefusal(t, "before both restores", CheckCurrent(filepath.Join(root, "data")), "use the data directory restored-1")
 
-	running, err := folder.BeginRestore(filepath.Join(root, "restored-2"))
+	running, err := datadir.BeginRestore(filepath.Join(root, "restored-2"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // The exit codes follow BSD's sysexits. docs/troubleshooting.md has a row for each.
@@ -73,7 +73,7 @@ func ExitCode(err error) int {
 		return ExitInUse
 	case errors.Is(err, storage.ErrCorrupt),
 		errors.Is(err, storage.ErrNewerFormat),
-		errors.Is(err, folder.ErrUnfinishedRestore):
+		errors.Is(err, datadir.ErrUnfinishedRestore):
 		return ExitData
 	case isNetworkError(err):
 		return ExitUnavailable

@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"qserver/storage/backupfile"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // resolveDestination resolves the symbolic links in a backup's file name. It returns an error if writing there could
@@ -22,7 +22,7 @@ func resolveDestination(name string) (string, error) {
 		return "", err
 	}
 
-	if dir := folder.Owner(physicalPath(path)); dir != "" {
+	if dir := datadir.Owner(physicalPath(path)); dir != "" {
 		return "", fmt.Errorf("%s belongs to the data directory %s: choose a file outside it", name, dir)
 	}
 

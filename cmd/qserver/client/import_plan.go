@@ -14,7 +14,7 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 )
@@ -52,12 +52,12 @@ func (im *importer) plan(ctx context.Context) error {
 	}
 
 	if im.restoredID, err = im.file.RestoredID(); err != nil {
-		return folder.Classify(err)
+		return datadir.Classify(err)
 	}
 
 	batches, err := im.file.JobBatches()
 	if err != nil {
-		return folder.Classify(err)
+		return datadir.Classify(err)
 	}
 	involved := im.selectBatches(batches, queues)
 	im.batchesLeftOut = int64(len(involved))

@@ -16,7 +16,7 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 )
 
@@ -122,9 +122,9 @@ func (im *importer) readBatch(plan *importPlan, after plannedJob) (batch importB
 	batch.lines = lines.Bytes()
 
 	if err != nil && err != errEnough {
-		batch.err = folder.Classify(err)
+		batch.err = datadir.Classify(err)
 	} else if batch.jobs == 0 {
-		batch.err = fmt.Errorf("%w: cannot read message %d; see qserver check", folder.ErrCorrupt, wanted[0].ID)
+		batch.err = fmt.Errorf("%w: cannot read message %d; see qserver check", datadir.ErrCorrupt, wanted[0].ID)
 	}
 	return batch
 }

@@ -11,7 +11,7 @@ import (
 	"qserver/internal/value"
 	"qserver/jobs/jobinfo"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
@@ -66,7 +66,7 @@ func storedQueues(file *checkpoint.File) (queues []schema.Queue, err error) {
 	})
 
 	slices.SortFunc(queues, func(a, b schema.Queue) int { return strings.Compare(a.Name, b.Name) })
-	return queues, folder.Classify(err)
+	return queues, datadir.Classify(err)
 }
 
 // scan reads the messages of a queue in steps, and passes what each step has found to use. It returns only the messages
@@ -87,7 +87,7 @@ func (im *importer) scan(q *schema.Queue, match func(*queue.Row) bool, use func(
 		for done := false; !done; {
 			found, err := im.file.Search(query)
 			if err != nil {
-				return folder.Classify(err)
+				return datadir.Classify(err)
 			}
 			im.file.DropPages()
 

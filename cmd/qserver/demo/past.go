@@ -10,7 +10,7 @@ import (
 
 	"qserver/admin/history"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // WritePast writes a simulated week of chart history into a data directory that no server has used yet.
@@ -19,7 +19,7 @@ func WritePast(dir string) error {
 		return err
 	}
 
-	recorder, err := history.Open(filepath.Join(dir, folder.HistoryName), slog.New(slog.DiscardHandler))
+	recorder, err := history.Open(filepath.Join(dir, datadir.HistoryName), slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/backupfile"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 )
 
@@ -135,7 +135,7 @@ func checkCluster(dir string, report *offline.CheckReport) error {
 
 	const unknown = -1
 	report.Problems = append(report.Problems, offline.Problem{
-		File:     filepath.Join(dir, folder.ClusterName),
+		File:     filepath.Join(dir, datadir.ClusterName),
 		Offset:   unknown,
 		Messages: unknown,
 		What:     strings.TrimSuffix(err.Error(), "; "+cluster.Advice),
@@ -193,7 +193,7 @@ func writeCheckProblems(w *bufio.Writer, problems []offline.Problem) {
 	for _, problem := range problems {
 		fmt.Fprintf(w, "\n%s\n", problemText(problem))
 	}
-	fmt.Fprintln(w, "\n"+folder.BeforeRepair)
+	fmt.Fprintln(w, "\n"+datadir.BeforeRepair)
 }
 
 // problemText describes where a problem is, how many messages it affects and how to repair it. A negative offset or

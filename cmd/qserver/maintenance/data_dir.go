@@ -13,7 +13,7 @@ import (
 	"qserver/internal/shell"
 	"qserver/replication/cluster"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // useDataDir checks that dir is a directory and, if run as root, switches the process to the user who owns the tree
@@ -68,7 +68,7 @@ func trimKyotoParameters(operand string) string {
 // reach path.
 func actAsOwner(path string) (string, error) {
 	dir := path
-	file := folder.TreePath(path)
+	file := datadir.TreePath(path)
 	relativePath := "."
 
 	info, err := os.Stat(path)
@@ -151,7 +151,7 @@ func switchUser(uid, gid int) error {
 
 // dataDirError wraps an error from running command on dir, and adds an exit status or advice where it has one.
 func dataDirError(command, dir string, err error) error {
-	err = fmt.Errorf("%s %s: %w", command, dir, folder.ExplainPermission(dir, err))
+	err = fmt.Errorf("%s %s: %w", command, dir, datadir.ExplainPermission(dir, err))
 	if errors.Is(err, fs.ErrNotExist) {
 		return cli.WithCode(cli.ExitNoInput, err)
 	}
@@ -160,7 +160,7 @@ func dataDirError(command, dir string, err error) error {
 	repairable := errors.Is(err, storage.ErrCorrupt) && !errors.Is(err, cluster.ErrLogCorrupt)
 	if repairable && command != "repair" {
 		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the directory usable again; %s",
-			err, shell.Quote(dir), folder.BeforeRepair)
+			err, shell.Quote(dir), datadir.BeforeRepair)
 	}
 
 	if errors.Is(err, syscall.EIO) && command == "check" {

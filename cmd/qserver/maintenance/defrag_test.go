@@ -9,7 +9,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 func TestFailedDefragSaysWhatItLeft(t *testing.T) {
@@ -32,7 +32,7 @@ func TestFailedDefragSaysWhatItLeft(t *testing.T) {
 	}
 
 	// A directory in place of a file makes its read fail.
-	if err := os.Mkdir(folder.SlavesPath(dir), 0o700); err != nil {
+	if err := os.Mkdir(datadir.SlavesPath(dir), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	err = defrag(t.Context(), []string{dir}, nil, io.Discard, io.Discard)
@@ -62,12 +62,12 @@ func TestDefragRefusesCorruptMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	tree, err := os.ReadFile(folder.TreePath(dir))
+	tree, err := os.ReadFile(datadir.TreePath(dir))
 	if err != nil {
 		t.Fatal(err)
 	}
 	tree[bytes.Index(tree, body)+len(body)/2] ^= 1
-	if err := os.WriteFile(folder.TreePath(dir), tree, 0o600); err != nil {
+	if err := os.WriteFile(datadir.TreePath(dir), tree, 0o600); err != nil {
 		t.Fatal(err)
 	}
 
@@ -75,7 +75,7 @@ func TestDefragRefusesCorruptMessages(t *testing.T) {
 	if cli.ExitCode(err) != cli.ExitData || !strings.Contains(err.Error(), "qserver repair "+dir) {
 		t.Errorf("got %v, want a refusal that names qserver repair", err)
 	}
-	if after, err := os.ReadFile(folder.TreePath(dir)); !bytes.Equal(after, tree) {
+	if after, err := os.ReadFile(datadir.TreePath(dir)); !bytes.Equal(after, tree) {
 		t.Errorf("the tree has changed (%v)", err)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/checkpoint"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 )
 
@@ -64,7 +64,7 @@ func copyBackup(ctx context.Context, name, dir string, progress offline.Progress
 // copyDataDir copies a data directory into dir, and describes it. The copy of a cluster's node also gets the records
 // that only its Raft log has.
 func copyDataDir(ctx context.Context, source, dir string, progress offline.Progress) (string, error) {
-	err := folder.CopyData(ctx, source, dir, func(bytes int64) { progress("MiB copied", bytes>>20, 0) })
+	err := datadir.CopyData(ctx, source, dir, func(bytes int64) { progress("MiB copied", bytes>>20, 0) })
 	if errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%w; use sudo", err)
 	}
@@ -98,5 +98,5 @@ func openRecovered(dir string, progress offline.Progress) (*checkpoint.File, err
 		return nil, err
 	}
 
-	return checkpoint.Open(folder.TreePath(dir), slog.New(slog.DiscardHandler))
+	return checkpoint.Open(datadir.TreePath(dir), slog.New(slog.DiscardHandler))
 }

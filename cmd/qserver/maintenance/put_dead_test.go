@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"qserver/e2e/support/golden"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
@@ -22,7 +22,7 @@ import (
 func divergedFile(t *testing.T, fill func(write func(op queue.Op, body string) (lsn uint64))) string {
 	t.Helper()
 	dir := t.TempDir()
-	l, _, err := ulog.Open(folder.LogPath(dir), ulog.Position{}, ulog.Place{}, ulog.Options{}, nil)
+	l, _, err := ulog.Open(datadir.LogPath(dir), ulog.Position{}, ulog.Place{}, ulog.Options{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func divergedFile(t *testing.T, fill func(write func(op queue.Op, body string) (
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(folder.TreePath(dir), nil, 0o600); err != nil { // a data folder has one
+	if err := os.WriteFile(datadir.TreePath(dir), nil, 0o600); err != nil { // a data folder has one
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "own-records")

@@ -18,7 +18,7 @@ import (
 	"qserver/internal/fspath"
 	"qserver/internal/shell"
 	"qserver/replication"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
 	"qserver/storage/ulog"
@@ -150,7 +150,7 @@ func rejoinDir(
 
 // saveNewMaster makes a server that starts on dir without -mhost follow master. It replaces any saved promotion.
 func saveNewMaster(dir, master string) error {
-	return folder.WriteRole(dir, folder.Role{Master: master})
+	return datadir.WriteRole(dir, datadir.Role{Master: master})
 }
 
 const startAdvice = "Start the server. It follows the new master, unless its -mhost names another.\n"
@@ -163,7 +163,7 @@ func reportEmpty(dir, newMaster string, stdout io.Writer) error {
 
 	_, err := fmt.Fprintf(stdout, "%s has no records. Any that an earlier rejoin has saved are in %s-*\n"+
 		startAdvice,
-		dir, filepath.Join(dir, folder.OwnRecordsPrefix))
+		dir, filepath.Join(dir, datadir.OwnRecordsPrefix))
 	return err
 }
 
@@ -182,7 +182,7 @@ func (f *formerMaster) lastCommonLSN(
 	_, commonByEpochs := replication.OwnRecords(masterEpochs, f.state.Epochs, f.state.Position.LSN)
 
 	localSums := func(lsns []uint64) (ulog.Sums, error) {
-		return ulog.SumsOf(folder.LogPath(f.dir), f.state.Position, lsns)
+		return ulog.SumsOf(datadir.LogPath(f.dir), f.state.Position, lsns)
 	}
 	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, masterClient, lsns) }
 
@@ -246,7 +246,7 @@ func (f *formerMaster) exportAndDiscard(commonLSN uint64, masterFlags string, st
 		return dataDirError("rejoin", f.dir, fmt.Errorf("%w; no data was deleted: repeat the command", err))
 	}
 
-	if err := folder.Discard(f.dir); err != nil {
+	if err := datadir.Discard(f.dir); err != nil {
 		err = fmt.Errorf("%w; the divergent records are saved in %s, but the other data is not deleted completely:"+
 			" repeat the command, and if it saves the records again, enqueue only one of the files", err, path)
 		return dataDirError("rejoin", f.dir, err)
@@ -277,7 +277,7 @@ func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns [
 // exportPath returns the path of a new file for the records between two LSNs. If the usual name is taken, it appends
 // .2, .3 and so on.
 func exportPath(dir string, fromLSN, toLSN uint64) (string, error) {
-	basePath := filepath.Join(dir, fmt.Sprintf("%s-%d-%d", folder.OwnRecordsPrefix, fromLSN, toLSN))
+	basePath := filepath.Join(dir, fmt.Sprintf("%s-%d-%d", datadir.OwnRecordsPrefix, fromLSN, toLSN))
 
 	path := basePath
 	for suffix := 2; ; suffix++ {

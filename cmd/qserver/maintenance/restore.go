@@ -11,7 +11,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 )
 
@@ -70,7 +70,7 @@ func restore(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	if errors.Is(err, errRestoreRemains) {
 		return fmt.Errorf("restore %s into %s: %w", backupName, dir, err)
 	}
-	if errors.Is(err, folder.ErrNotEmpty) {
+	if errors.Is(err, datadir.ErrNotEmpty) {
 		stop() // counting can take long, and a signal may now end the process
 		advice := adviseOnExistingData(path, cli.NewTerminalProgress(stderr).Report)
 		return fmt.Errorf("%w%s", notRestored(cli.WithCode(cli.ExitCreate, err)), advice)
@@ -113,7 +113,7 @@ func describeContent(queues []storage.QueueStats) string {
 // adviseOnExistingData returns a line, preceded by a line end, that counts the jobs that the operator would set aside
 // by making room in dir. It returns "" if dir is not a data directory.
 func adviseOnExistingData(dir string, progress offline.Progress) string {
-	if _, err := os.Lstat(folder.TreePath(dir)); err != nil {
+	if _, err := os.Lstat(datadir.TreePath(dir)); err != nil {
 		return ""
 	}
 
@@ -126,7 +126,7 @@ func adviseOnExistingData(dir string, progress offline.Progress) string {
 	}
 
 	content := describeContent(report.Queues)
-	if _, err := os.Lstat(filepath.Join(dir, folder.ClusterName)); err == nil {
+	if _, err := os.Lstat(filepath.Join(dir, datadir.ClusterName)); err == nil {
 		// A node's store can lag behind its Raft log, and behind the other nodes.
 		content += ", and any newer jobs that this node has not applied"
 	}
@@ -145,7 +145,7 @@ type restoreReport struct {
 func restoreInto(
 	ctx context.Context, source *backupSource, dir string, progress offline.Progress,
 ) (report restoreReport, err error) {
-	target, err := folder.BeginRestore(dir)
+	target, err := datadir.BeginRestore(dir)
 	if err != nil {
 		return report, err
 	}

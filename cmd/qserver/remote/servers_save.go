@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"qserver/internal/textfile"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // SaveServer adds a server to the user's list. url may be a list of URLs. If SaveServer has saved this name with the
@@ -43,7 +43,7 @@ func SaveServer(name, url, user, passwordFile, caFile string) error {
 
 	lines := slices.Collect(strings.Lines(string(text)))
 	lines[lineNumber-1] = entry + "\n"
-	return folder.WriteFile(path, []byte(strings.Join(lines, "")))
+	return datadir.WriteFile(path, []byte(strings.Join(lines, "")))
 }
 
 // ServersListing returns the names of the saved servers that list all of urls, or nil if the file cannot be read.
@@ -113,7 +113,7 @@ func writeListWith(path string, text []byte, entry string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return folder.WriteFile(path, text)
+	return datadir.WriteFile(path, text)
 }
 
 // quotePath quotes a path that has white space inside it, so that it remains one word in the server list.

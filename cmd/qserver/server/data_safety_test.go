@@ -17,7 +17,7 @@ import (
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
 	"qserver/e2e/support/harness"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/offline"
 )
 
@@ -38,10 +38,10 @@ func TestFailedStartKeepsRole(t *testing.T) {
 			old := servertest.Start(t)
 			old.Stop()
 			hasRole := func() bool {
-				_, err := os.Stat(folder.RolePath(old.Dir))
+				_, err := os.Stat(datadir.RolePath(old.Dir))
 				return err == nil
 			}
-			must(t, os.WriteFile(folder.RolePath(old.Dir), []byte(`{"command_line":"former:1978","follows":""}`), 0o600))
+			must(t, os.WriteFile(datadir.RolePath(old.Dir), []byte(`{"command_line":"former:1978","follows":""}`), 0o600))
 			if newServer(t, tt.options, append(tt.flags, "-data", old.Dir)...).Run(t.Context()) == nil {
 				t.Fatal("the server started")
 			}
@@ -111,7 +111,7 @@ func TestSlaveWithRemovedFilesConfirmsNothing(t *testing.T) {
 	t.Parallel()
 	master := servertest.Start(t, "-sid", "1")
 	slave := servertest.Start(t, slaveOf(master)...)
-	tree := folder.TreePath(slave.Dir)
+	tree := datadir.TreePath(slave.Dir)
 	must(t, os.Rename(tree, tree+".moved"))
 	awaitText(t, slave, "/api/v1/summary", "qserver backup")
 	must(t, connect(t, master).Set(job("a")))

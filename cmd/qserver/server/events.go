@@ -4,12 +4,12 @@ import (
 	"os"
 
 	"qserver/admin/history"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // hasData reports whether a server has used the data directory before.
 func (s *Server) hasData() bool {
-	_, err := os.Stat(folder.TreePath(s.dataDir))
+	_, err := os.Stat(datadir.TreePath(s.dataDir))
 	return err == nil
 }
 

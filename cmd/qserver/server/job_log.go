@@ -11,7 +11,7 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/jobs/jobinfo"
 	"qserver/jobs/joblog"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 const (
@@ -21,7 +21,7 @@ const (
 
 // newJobLog returns the job log, not yet started, or nil without -job-log.
 func (s *Server) newJobLog() *joblog.Log {
-	dir := filepath.Join(s.dataDir, folder.JobLogName)
+	dir := filepath.Join(s.dataDir, datadir.JobLogName)
 	if s.config.JobLog > 0 {
 		return joblog.New(joblog.Options{
 			Dir:    dir,
@@ -45,7 +45,7 @@ func (s *Server) newJobLog() *joblog.Log {
 // free space is unknown. It leaves the store its reserves, and space for a checkpoint and two segments, but at most
 // half of the disk. The job log thus stops well before enqueues do.
 func (s *Server) jobLogSpace() int64 {
-	free, total, err := folder.Space(s.dataDir)
+	free, total, err := datadir.Space(s.dataDir)
 	if err != nil {
 		return 0
 	}

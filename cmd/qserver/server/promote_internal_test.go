@@ -16,7 +16,7 @@ import (
 	"qserver/internal/httpjson"
 	"qserver/replication"
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestSnapshotBlocksPromotion checks that a slave does not become the master beside a snapshot that its next start may
@@ -29,7 +29,7 @@ func TestSnapshotBlocksPromotion(t *testing.T) {
 	for name, createSnapshot := range snapshots {
 		t.Run(name, func(t *testing.T) {
 			slave := newStoppedSlave(t)
-			snapshot := folder.IncomingTree(slave.dataDir)
+			snapshot := datadir.IncomingTree(slave.dataDir)
 			if err := os.MkdirAll(filepath.Dir(snapshot), 0o700); err != nil {
 				t.Fatal(err)
 			}

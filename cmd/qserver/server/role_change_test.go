@@ -23,7 +23,7 @@ import (
 	"qserver/internal/httpjson"
 	"qserver/replication"
 	"qserver/replication/peerdial"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -70,7 +70,7 @@ func wantOriginalRoles(t *testing.T, master, slave *servertest.Server) {
 	awaitFollowing(t, slave)
 
 	for _, s := range []*servertest.Server{master, slave} {
-		if role, err := os.ReadFile(folder.RolePath(s.Dir)); !errors.Is(err, os.ErrNotExist) {
+		if role, err := os.ReadFile(datadir.RolePath(s.Dir)); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("got the role file %q (error: %v), want none", role, err)
 		}
 	}
@@ -133,7 +133,7 @@ func TestSwitchoverToSlaveWithFailedLog(t *testing.T) {
 	disk := new(promotionFailingFS)
 	slave, wait := startFailable(t, disk, slaveOf(master)...)
 	awaitFollowing(t, slave)
-	disk.roleFile.Store(new(folder.RolePath(slave.Dir)))
+	disk.roleFile.Store(new(datadir.RolePath(slave.Dir)))
 
 	wantFailure(t, switchOver(t, master, slave), cli.ExitUnavailable, "restarts as the master")
 	wantFailure(t, wait(), cli.ExitIO, syscall.EIO.Error())
@@ -248,7 +248,7 @@ func TestServerExitsIfItsRoleCannotBeRestored(t *testing.T) {
 	// The master cannot connect for the promotion, and then finds a directory in the role file's place.
 	var dials atomic.Int32
 	master, wait := startFailable(t, nil, "-sid", "1")
-	roleFile := folder.RolePath(master.Dir)
+	roleFile := datadir.RolePath(master.Dir)
 	master.Dialer().Connect = func(_ context.Context, address string) (net.Conn, error) {
 		if dials.Add(1) == 1 {
 			return net.Dial("tcp", address)
@@ -272,10 +272,10 @@ func TestSwitchoverWithUnwritableRoleFile(t *testing.T) {
 	awaitFollowing(t, slave)
 
 	for _, s := range []*servertest.Server{master, slave} {
-		must(t, os.Mkdir(folder.RolePath(s.Dir), 0o700))
+		must(t, os.Mkdir(datadir.RolePath(s.Dir), 0o700))
 		wantFailure(t, switchOver(t, master, slave), cli.ExitNotDone, "this server remains the master")
 
-		must(t, os.Remove(folder.RolePath(s.Dir)))
+		must(t, os.Remove(datadir.RolePath(s.Dir)))
 		wantOriginalRoles(t, master, slave)
 	}
 }
@@ -285,7 +285,7 @@ func TestSwitchoverWithUnwritableRoleFile(t *testing.T) {
 func TestFailedLookupIsNoClusterMember(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	must(t, os.Symlink(folder.ClusterName, filepath.Join(dir, folder.ClusterName)))
+	must(t, os.Symlink(datadir.ClusterName, filepath.Join(dir, datadir.ClusterName)))
 
 	err := newServer(t, server.Options{}, "-data", dir).Run(t.Context())
 	wantFailure(t, err, cli.ExitIO, syscall.ELOOP.Error())

@@ -11,7 +11,7 @@ import (
 
 	"qserver/access/revisions"
 	"qserver/internal/textfile"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // usersRevisionFile keeps usersRevision.accepted across restarts.
@@ -111,7 +111,7 @@ func (s *Server) saveUsersRevision() {
 		return
 	}
 
-	if err := folder.WriteFile(s.usersRevisionPath(), accepted.Stamp(nil)); err != nil {
+	if err := datadir.WriteFile(s.usersRevisionPath(), accepted.Stamp(nil)); err != nil {
 		s.log.Error("cannot save the revision of the users; a restart may not notice outdated ones", "error", err)
 	}
 }

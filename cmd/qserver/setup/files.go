@@ -10,7 +10,7 @@ import (
 
 	"qserver/internal/fspath"
 	"qserver/internal/textfile"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -44,7 +44,7 @@ func writeFile(path string, content []byte, mode fs.FileMode, group int) error {
 		return err
 	}
 
-	return folder.Install(temp.Name(), path)
+	return datadir.Install(temp.Name(), path)
 }
 
 // tempPrefix returns how the temporary files begin that writeFile creates for name. A random number follows.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // install sets the machine up as the bundle's host named node. It adds the bundle's files that are missing, writes the
@@ -292,5 +292,5 @@ func replaceConfiguration(
 		}
 	}
 
-	return folder.Install(candidate, target.configPath(configFile))
+	return datadir.Install(candidate, target.configPath(configFile))
 }

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 type servicePhase string
@@ -77,8 +77,8 @@ func (m *machine) lastStart() (time.Time, error) {
 	}
 
 	// A cluster node may reopen its store while it runs, but locks its own subdirectory only once.
-	for _, dir := range []string{filepath.Join(data, folder.ClusterName), data} {
-		info, err := os.Stat(folder.LockPath(dir))
+	for _, dir := range []string{filepath.Join(data, datadir.ClusterName), data} {
+		info, err := os.Stat(datadir.LockPath(dir))
 		if err == nil {
 			return info.ModTime(), nil
 		}

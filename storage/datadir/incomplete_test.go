@@ -1,4 +1,4 @@
-package folder_test
+package datadir_test
 
 import (
 	"errors"
@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"qserver/e2e/support/testdisk"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 	"qserver/storage/ulog"
 )
 
@@ -19,10 +19,10 @@ func TestMarkNeedsNoFreeBlock(t *testing.T) {
 		t.Fatalf("filling the disk: got %v, want %v", err, syscall.ENOSPC)
 	}
 
-	if err := errors.Join(folder.MarkUnsynced(dir, ulog.OS{}), folder.UnmarkIfCacheSurvived(dir, ulog.OS{})); err != nil {
+	if err := errors.Join(datadir.MarkUnsynced(dir, ulog.OS{}), datadir.UnmarkIfCacheSurvived(dir, ulog.OS{})); err != nil {
 		t.Fatal(err)
 	}
-	if marked, err := folder.IsMarkedIncomplete(dir, ulog.OS{}); !marked || err != nil {
+	if marked, err := datadir.IsMarkedIncomplete(dir, ulog.OS{}); !marked || err != nil {
 		t.Errorf("got %v, %v, want the mark to stay", marked, err)
 	}
 }

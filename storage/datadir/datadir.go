@@ -1,7 +1,7 @@
-// Package folder manages a data directory as a whole: it locks it, empties it, installs snapshots and replaces
+// Package datadir manages a data directory as a whole: it locks it, empties it, installs snapshots and replaces
 // files atomically. The main types are [Lock] and [Restore]. Start reading at files.go, which lists the directory's
 // entries, and then [Acquire] and [Prepare].
-package folder
+package datadir
 
 import (
 	"errors"

@@ -1,6 +1,6 @@
 //go:build !linux || portable
 
-package folder
+package datadir
 
 import "golang.org/x/sys/unix"
 

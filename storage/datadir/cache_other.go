@@ -1,6 +1,6 @@
 //go:build !linux || portable
 
-package folder
+package datadir
 
 // cacheID returns "", because only on Linux can the page cache be identified.
 func cacheID(string) string { return "" }

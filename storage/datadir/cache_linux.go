@@ -1,6 +1,6 @@
 //go:build !portable
 
-package folder
+package datadir
 
 import (
 	"fmt"

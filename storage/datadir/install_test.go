@@ -1,4 +1,4 @@
-package folder_test
+package datadir_test
 
 import (
 	"errors"
@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"qserver/storage"
-	"qserver/storage/folder"
+	"qserver/storage/datadir"
 )
 
 // TestDiscardInterrupted: wherever a discard is interrupted, the next start finishes it, and files of others stay.
@@ -87,7 +87,7 @@ func TestUnreadableMarker(t *testing.T) {
 
 func TestUnreadableRestoreMarker(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("x", 300))
-	if err := folder.RefuseUnfinishedRestore(dir); !errors.Is(err, syscall.ENAMETOOLONG) {
+	if err := datadir.RefuseUnfinishedRestore(dir); !errors.Is(err, syscall.ENAMETOOLONG) {
 		t.Errorf("with an overlong name: got %v, want %v", err, syscall.ENAMETOOLONG)
 	}
 }
@@ -131,7 +131,7 @@ func TestAcquireForRejoin(t *testing.T) {
 			}
 		}
 
-		lock, err := folder.AcquireForRejoin(dir)
+		lock, err := datadir.AcquireForRejoin(dir)
 		if err == nil {
 			lock.Close()
 		}
