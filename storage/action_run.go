@@ -513,17 +513,7 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Sort
 	r.addDone(int64(moved))
 	r.At = next
 	r.StepLSN = 0 // no step is in progress
-
-	// A volatile action exists only in memory. If an upgrade of the data format now allows it, log the whole action.
-	// Otherwise save only its progress.
-	size := r.storedBytes()
-	becameLoggable := r.Volatile && canLogAction(size)
-	if becameLoggable && s.admission.logFitsRecordsLocked(logSpaceForAction(size)) {
-		r.Volatile = false
-		r.saveLocked()
-	} else {
-		s.saveProgressLocked(&r.actionProgress)
-	}
+	s.saveProgressLocked(&r.actionProgress)
 
 	sess.pending.applyUpTo = s.stagedLSN // makes the session's next Commit wait for the saved progress
 }
