@@ -168,8 +168,8 @@ func TestStoreWaitsNeedCount(t *testing.T) {
 		s.waitForStore(s.connect("web-1:42", 1), "database", 2)
 		handler := api.New(api.Options{Store: s.store})
 
-		for permissions, want := range map[string]bool{"count=q": true, "count=mail.*": false} {
-			permissions, err := access.Parse(permissions)
+		for granted, want := range map[string]bool{"count=q": true, "count=mail.*": false} {
+			permissions, err := access.Parse(granted)
 			s.must(err)
 			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Permissions: permissions})
 
@@ -177,7 +177,7 @@ func TestStoreWaitsNeedCount(t *testing.T) {
 				w := httptest.NewRecorder()
 				handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/api/v1/"+path, nil))
 				if got := strings.Contains(w.Body.String(), "web-1:42"); got != want || w.Code != 200 {
-					s.Errorf("%s with %s names the worker: %t, want %t; status %d", path, permissions, got, want, w.Code)
+					s.Errorf("%s with %s names the worker: %t, want %t; status %d", path, granted, got, want, w.Code)
 				}
 			}
 		}

@@ -16,15 +16,15 @@ func TestFollowersLostJobsNeedCountOnAllQueues(t *testing.T) {
 		lost := apitypes.Problem{Kind: apitypes.ProblemRefused, Server: "q2:7001", QuietRefused: 1, Error: "the reason"}
 		handler := api.New(api.Options{Store: s.store, Problems: func() []apitypes.Problem { return []apitypes.Problem{lost} }})
 
-		for permissions, want := range map[string]bool{"count=*": true, "count=mail.*": false} {
-			permissions, err := access.Parse(permissions)
+		for granted, want := range map[string]bool{"count=*": true, "count=mail.*": false} {
+			permissions, err := access.Parse(granted)
 			s.must(err)
 			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Permissions: permissions})
 
 			w := httptest.NewRecorder()
 			handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/api/v1/summary", nil))
 			if got := strings.Contains(w.Body.String(), "q2:7001"); got != want || w.Code != 200 {
-				s.Errorf("a user with %s sees the problem: %t, want %t; status %d: %s", permissions, got, want, w.Code, w.Body)
+				s.Errorf("a user with %s sees the problem: %t, want %t; status %d: %s", granted, got, want, w.Code, w.Body)
 			}
 		}
 	})

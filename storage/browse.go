@@ -311,7 +311,7 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		msg.Key = optional.Key
 		msg.Lease = time.Duration(optional.Lease) * time.Millisecond
 
-		// These describe a failure. Group is the number that dead letters with similar errors share.
+		// These describe a failure. ErrorClass is the number that dead letters with similar errors share.
 		msg.Error = optional.Error
 		msg.Died = timeFromUnixMilli(optional.Died)
 		msg.ErrorClass = optional.ErrorClass

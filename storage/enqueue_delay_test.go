@@ -107,7 +107,7 @@ func TestScheduleWithDelayBeyondTTL(t *testing.T) {
 
 		const want = "the queue's delay is 1h, and its ttl is 1m"
 		if err := s.SetRecurringJob(late); !errors.Is(err, storage.ErrBadRecurringJob) || !strings.HasSuffix(err.Error(), want) {
-			t.Errorf("SetSchedule: got %v, want ErrBadSchedule with %q", err, want)
+			t.Errorf("SetRecurringJob: got %v, want ErrBadRecurringJob with %q", err, want)
 		}
 		if _, err := s.RunRecurringJob("late"); err == nil || !strings.HasSuffix(err.Error(), want) {
 			t.Errorf("RunSchedule: got %v, want %q", err, want)

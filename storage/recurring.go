@@ -118,8 +118,8 @@ func unixMilliOrZero(t time.Time) int64 {
 	return t.UnixMilli()
 }
 
-// SetRecurringJob creates or replaces the recurring job named schedule.Name, and commits. If its cron expression,
-// schedule.Line, is unchanged, so is the next run time: setting the same interval repeatedly does not restart it. The
+// SetRecurringJob creates or replaces the recurring job named recurring.Name, and commits. If its cron expression,
+// recurring.Line, is unchanged, so is the next run time: setting the same interval repeatedly does not restart it. The
 // error for an invalid job wraps ErrBadRecurringJob.
 func (s *Store) SetRecurringJob(recurring RecurringJob) error {
 	spec, err := recurring.parseAndValidate(s.Now())
@@ -149,7 +149,7 @@ func (s *Store) SetRecurringJob(recurring RecurringJob) error {
 }
 
 // forIndex converts the recurring job to the form that the index stores. spec is its parsed Line. If it replaces the
-// schedule old, it inherits that one's past runs.
+// job old, it inherits that one's past runs.
 func (v *RecurringJob) forIndex(spec cron.Spec, old *queue.RecurringJob) *queue.RecurringJob {
 	updated := &queue.RecurringJob{
 		Name:       v.Name,
@@ -492,7 +492,7 @@ func (sess *Session) skipRefusedRun(sched *queue.RecurringJob, now time.Time, ne
 	return err
 }
 
-// planRun decides whether schedule, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if
+// planRun decides whether recurring, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if
 // there is none.
 //
 // A run that is at most lateAfter overdue gets its own message. Older runs are missed, and share a single message. With

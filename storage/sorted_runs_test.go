@@ -34,7 +34,7 @@ func TestSnapshotOmitsOnlyTheCorruptMessage(t *testing.T) {
 		_, err = storage.PrepareSnapshot(slave, [16]byte{1}, "", nil)
 		noErrors(t, err)
 		if _, _, err = offline.Defrag(dir, nil); !errors.Is(err, storage.ErrCorrupt) {
-			t.Errorf("size %d: got %v from Defrag, want ErrDamaged", size, err)
+			t.Errorf("size %d: got %v from Defrag, want ErrCorrupt", size, err)
 		}
 
 		s = open(t, slave, storage.Options{})

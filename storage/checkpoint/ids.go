@@ -80,7 +80,7 @@ func (f *File) searchByID(view *tree.View, id uint64, readyRange LaneRange) (Fou
 	return found, queue.LaneReady, err
 }
 
-// rangeAtKey returns a copy of query that starts at a valid message key, and ends with that key's Place.Order.
+// rangeAtKey returns a copy of query that starts at a valid message key, and ends with that key's SortKey.Order.
 func rangeAtKey(query LaneRange, key []byte) LaneRange {
 	query.Lane = schema.LaneOf(key)
 	query.From = sortKeyOf(key)
@@ -93,7 +93,7 @@ func rangeAtKey(query LaneRange, key []byte) LaneRange {
 type idSeeker func(at SortKey) (next SortKey, ok bool)
 
 // newIDSeeker returns a function that tells a search for the messages in query.IDs where to look next. That function
-// takes the sort key (a Place) that the search has reached. It returns the next one worth reading, or false if none is
+// takes the sort key that the search has reached. It returns the next one worth reading, or false if none is
 // left.
 //
 // The tree has an index from ID to sort key, but it omits most ready messages. Those are sorted by priority and then by

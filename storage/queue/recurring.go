@@ -101,7 +101,7 @@ func (s *RecurringJob) Moved(next, last int64, id uint64) *RecurringJob {
 // recurringJobs holds all recurring jobs. A change takes effect as soon as it is proposed.
 type recurringJobs struct {
 	names sortedMap[string, *RecurringJob]
-	due   sortedSet[*RecurringJob] // schedules with a next time, the earliest first; nil until the first recurring job
+	due   sortedSet[*RecurringJob] // those with a next time, the earliest first; nil until the first recurring job
 	bytes int64
 }
 
@@ -126,7 +126,7 @@ func lessRecurringJob(a, b *RecurringJob) bool {
 	return a.Name < b.Name
 }
 
-// RestoreRecurringJob adds schedule without a record, replacing any recurring job of the same name.
+// RestoreRecurringJob adds a recurring job without a record, replacing any of the same name.
 func (ix *Index) RestoreRecurringJob(recurring *RecurringJob) { ix.recurringJobs.set(recurring) }
 
 // set adds a recurring job, replacing any of the same name.
@@ -172,7 +172,7 @@ func (all *recurringJobs) apply(op *Op) {
 	all.set(recurring)
 }
 
-// advance records op, an enqueue, as a run of the recurring job that made it, and moves that schedule on to its next
+// advance records op, an enqueue, as a run of the recurring job that made it, and moves that job on to its next
 // time.
 func (all *recurringJobs) advance(op *Op) {
 	recurring := all.get(string(op.More.RecurringJob))
@@ -222,7 +222,7 @@ func (ix *Index) NextRecurringJob() *RecurringJob {
 	return recurring
 }
 
-// ProposeRecurringJob adds schedule, replacing any recurring job of the same name, and returns the Op that records it.
+// ProposeRecurringJob adds a recurring job, replacing any of the same name, and returns the Op that records it.
 func (ix *Index) ProposeRecurringJob(recurring *RecurringJob) Op {
 	ix.recurringJobs.set(recurring)
 	return Op{Kind: KindRecurringJob, Staged: true, Name: []byte(recurring.Name), Value: AppendRecurringJob(nil, recurring)}
