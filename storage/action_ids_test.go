@@ -100,3 +100,17 @@ func TestMatchRowKeepsItsMeaningAcrossRelease16(t *testing.T) {
 		t.Errorf("decodeIDs(%s) = %v, want a search that does not find %s", older, err, body)
 	}
 }
+
+func TestStoredActionsKeepTheirMeaning(t *testing.T) {
+	byError := MessageFilter{ErrorClass: 7, HasErrorClass: true, MoreErrorClasses: []uint64{8}}
+	for stored, want := range map[string]ActionRequest{
+		`{"Queue":"a","To":"b","Do":0,"State":0}`:                                  {Queue: "a", To: "b", Do: Redrive, State: Ready},
+		`{"Do":1,"State":3,"Filter":{"Group":7,"HasGroup":true,"MoreGroups":[8]}}`: {Do: Delete, State: Dead, Filter: byError},
+		`{"Do":2,"State":2,"Filter":{"GroupName":"g"}}`:                            {Do: Release, State: Reserved, Filter: MessageFilter{GroupName: "g"}},
+		`{"Do":3,"State":1}`: {Do: MarkDead, State: Delayed},
+	} {
+		if got, err := decodeRequest([]byte(stored)); err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got %+v, %v; want %+v", stored, got, err, want)
+		}
+	}
+}

@@ -13,12 +13,12 @@ import (
 // ActionKind is what an action does with messages.
 type ActionKind uint8
 
-// The kinds of actions.
+// The kinds of actions. Their numbers are stored.
 const (
-	Redrive  ActionKind = iota // dead and delayed messages become ready; with ActionRequest.To they move to that queue, and ready ones can, too
-	Delete                     // ready, delayed and dead messages are removed; with Filter.Live, reserved ones too
-	Release                    // reserved messages are ready again: their deliveries count no attempt
-	MarkDead                   // delayed messages become dead letters
+	Redrive  ActionKind = 0 // dead and delayed messages become ready; with ActionRequest.To they move to that queue, and ready ones can, too
+	Delete   ActionKind = 1 // ready, delayed and dead messages are removed; with Filter.Live, reserved ones too
+	Release  ActionKind = 2 // reserved messages are ready again: their deliveries count no attempt
+	MarkDead ActionKind = 3 // delayed messages become dead letters
 )
 
 // ActionRequest describes a bulk action on the messages of a queue. It is stored as JSON: see storedRequest.

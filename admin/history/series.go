@@ -45,23 +45,23 @@ type row struct {
 
 type values [columns]float32
 
-// The columns of a row. Those from colEnqueued to colRunCount are sums over the step, those from colReady to
-// colOldestAge are maxima, and the waits are quantiles of the step's deliveries. colFailed and colHandled are sums that
-// a slot's frame does not store; failures.go saves colFailed separately.
+// The columns of a row, in the order of the file. Those from colEnqueued to colRunCount are sums over the step, those
+// from colReady to colOldestAge are maxima, and the waits are quantiles of the step's deliveries. colFailed and
+// colHandled are sums that a slot's frame does not store; failures.go saves colFailed separately.
 const (
-	colEnqueued   = iota // enqueued
-	colAcked             // acked without a failure
-	colRunSeconds        // seconds from delivery to ack
-	colRunCount          // number of acks included in colRunSeconds
-	colReady
-	colDead
-	colWorkers
-	colOldestAge // ms
-	colWaitP50   // ms that messages waited; 0: none was delivered
-	colWaitP99
-	colFailed  // attempts; NaN in a step that an earlier release recorded
-	colHandled // failures that were acked; only in memory
-	columns
+	colEnqueued   = 0 // enqueued
+	colAcked      = 1 // acked without a failure
+	colRunSeconds = 2 // seconds from delivery to ack
+	colRunCount   = 3 // number of acks included in colRunSeconds
+	colReady      = 4
+	colDead       = 5
+	colWorkers    = 6
+	colOldestAge  = 7 // ms
+	colWaitP50    = 8 // ms that messages waited; 0: none was delivered
+	colWaitP99    = 9
+	colFailed     = 10 // attempts; NaN in a step that an earlier release recorded
+	colHandled    = 11 // failures that were acked; only in memory
+	columns       = 12
 
 	slotColumns = colFailed
 )

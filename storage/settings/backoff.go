@@ -20,10 +20,10 @@ type BackoffKind uint8
 
 // The kinds of Backoff.
 const (
-	BackoffNone    BackoffKind = iota // at once
-	BackoffFixed                      // after From each time
-	BackoffDouble                     // after From, then twice as long each time, up to To
-	BackoffSidekiq                    // n⁴ + 15 seconds and up to 10·(n+1) more at random; n is 0 the first time
+	BackoffNone    BackoffKind = 0 // at once
+	BackoffFixed   BackoffKind = 1 // after From each time
+	BackoffDouble  BackoffKind = 2 // after From, then twice as long each time, up to To
+	BackoffSidekiq BackoffKind = 3 // n⁴ + 15 seconds and up to 10·(n+1) more at random; n is 0 the first time
 )
 
 // DefaultBackoff applies if neither the worker nor the queue has chosen a backoff. It begins after ImmediateRetries

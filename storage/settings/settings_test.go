@@ -112,6 +112,20 @@ func TestAppendDecode(t *testing.T) {
 	}
 }
 
+func TestStoredBackoffsKeepTheirMeaning(t *testing.T) {
+	for stored, text := range map[string]string{
+		"\x20\x03\x00\x00\x00": "none",
+		"\x20\x03\x01\x0a\x00": "fixed:10ms",
+		"\x20\x03\x02\x0a\x14": "double:10ms..20ms",
+		"\x20\x03\x03\x00\x00": "sidekiq",
+	} {
+		want := values(t, "backoff="+text)
+		if got, err := Decode([]byte(stored)); err != nil || got != want {
+			t.Errorf("%x: got %+v, %v; want %s", stored, got.Backoff, err, text)
+		}
+	}
+}
+
 func TestBackoffDelay(t *testing.T) {
 	for _, tt := range []struct {
 		text   string
