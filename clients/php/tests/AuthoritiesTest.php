@@ -84,6 +84,8 @@ final class AuthoritiesTest extends TestCase
             'openssl.capath' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.capath=.']],
             'open_basedir' => [['ours'], ['ours'], 'trusted, trusted', [], ['-dopen_basedir=' . dirname(__DIR__)]],
             'ca=' => [['ours'], ['ours'], 'trusted, refused', ['TEST_CA=other.pem']],
+            'ca= beside openssl.capath' =>
+                [['ours'], ['ours'], 'trusted, refused', ['TEST_CA=other.pem'], ['-dopenssl.capath=certs']],
             'cert=' => [['ours'], ['ours'], 'trusted, trusted', ['TEST_CERT=other.pem']],
         ];
     }

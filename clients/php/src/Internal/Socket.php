@@ -55,9 +55,10 @@ final class Socket
     {
         $name = trim(substr($host, 0, (int) strrpos($host, ':')), '[]');
         $name = rtrim($name, '.'); // a trailing dot is only for DNS: SNI forbids it, and certificates omit it
+        // Without a capath, PHP would also trust the directory in php.ini. A file in its place adds no CA.
         return stream_context_create([
             'socket' => ['tcp_nodelay' => true],
-            'ssl' => array_filter(['peer_name' => $name, ...$tls ?? []]),
+            'ssl' => array_filter(['peer_name' => $name, 'capath' => $tls['cafile'] ?? null, ...$tls ?? []]),
         ]);
     }
 
