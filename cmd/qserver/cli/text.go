@@ -45,34 +45,19 @@ const EscapedQuote = `\x27`
 func UnescapeQuotes(text string) string { return strings.ReplaceAll(text, EscapedQuote, "'") }
 
 // Selector escapes control characters and invalid UTF-8 in a job class or an error, which users copy from a listing and
-// paste between single quotes. It keeps the text's own quotes, as in KeyError: 'sku', unless they would then let the
-// shell run a part of the text, or pass it as a flag.
+// paste between single quotes. It keeps the text's own quotes, as in KeyError: 'sku', unless the shell would then see
+// anything but one plain word.
 func Selector(text string) string {
 	text = Printable(text)
-	if quotesAreHarmless(text) {
+	if pastesAsOneWord.MatchString(text) {
 		return text
 	}
 	return strings.ReplaceAll(text, "'", EscapedQuote)
 }
 
-// inertText matches text in which a shell finds no command, variable or redirection, and no escape of a following quote.
-var inertText = regexp.MustCompile(`^(?:\\*[\pL\pN ‹›_.:/@%+,=\[\]-])*$`)
-
-// quotesAreHarmless reports whether a shell that reads text between single quotes gets only plain words from it.
-func quotesAreHarmless(text string) bool {
-	parts := strings.Split(text, "'")
-	unpaired := len(parts)%2 == 0 // another argument's quotes may then expose any part
-	hasFlag := strings.Contains(strings.NewReplacer("'", "", `\`, "").Replace(text), " -")
-
-	for i, part := range parts {
-		exposed := unpaired || i%2 == 1
-		splitsOffFlag := hasFlag && strings.Contains(part, " ")
-		if exposed && (splitsOffFlag || !inertText.MatchString(part)) {
-			return false
-		}
-	}
-	return true
-}
+// pastesAsOneWord matches text whose quotes are paired. What they enclose is exposed to the shell, so it must have no
+// space, command, variable, redirection or escape.
+var pastesAsOneWord = regexp.MustCompile(`^(?:[^']|'[\pL\pN‹›_.:/@%+,=-]*')*$`)
 
 // PrintableLines escapes control characters and invalid UTF-8 in text, but keeps its line breaks and tabs.
 func PrintableLines(text string) string {

@@ -36,9 +36,9 @@ func TestShortenKeepsCharactersWhole(t *testing.T) {
 func TestSelectorEscapesOnlyDangerousQuotes(t *testing.T) {
 	for text, escaped := range map[string]bool{
 		`KeyError: 'sku'`:                              false,
-		`[App\Jobs\Sync] can't connect`:                false,
+		`[App\Jobs\Sync] can't connect`:                true,
 		`undefined method 'to_s' for #<Order> - $1`:    false,
-		`Class 'App\Mail' not found in 'user service'`: false,
+		`Class 'App\Mail' not found in 'user service'`: true,
 		`no '$(touch x)'`:                              true,
 		"no '`touch x`'":                               true,
 		`no '; touch x; '`:                             true,

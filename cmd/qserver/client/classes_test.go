@@ -61,3 +61,18 @@ func TestListedQuotesAreReadableAndCanBePasted(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorThatMayHaveLostItsQuotesIsRefused(t *testing.T) {
+	answers := map[string]json.RawMessage{
+		"GET /api/v1/queues/mail/errors": []byte(`{"errors": [{"queue": "mail", "error": "KeyError: 'sku'", "count": 1},
+			{"queue": "mail", "error": "KeyError: sku", "count": 2}]}`),
+	}
+	for pasted, want := range map[string]string{
+		"KeyError: sku":         "exit code 64: -error fits two errors",
+		`KeyError: \x27sku\x27`: `"error":"KeyError: 'sku'"`,
+	} {
+		if got := runWithAnswers(t, answers, "redrive", "mail", "-error", pasted); !strings.Contains(got, want) {
+			t.Errorf("redrive -error %q: got %q, want %q", pasted, got, want)
+		}
+	}
+}

@@ -173,7 +173,7 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, server *remote.Ser
 
 	isExact := slices.ContainsFunc(groups, func(group apitypes.ErrorGroup) bool { return group.Error == pasted })
 	if isExact {
-		return nil
+		return checkQuotesWereNotLost(groups, pasted)
 	}
 
 	class, message, found := findListedError(groups, pasted)
@@ -183,6 +183,18 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, server *remote.Ser
 
 	b.Filter.Error = &message
 	return b.requireListedClass(class)
+}
+
+// checkQuotesWereNotLost fails if pasted, which is one listed error, is also what the shell makes of another.
+func checkQuotesWereNotLost(groups []apitypes.ErrorGroup, pasted string) error {
+	for _, group := range groups {
+		listed := cli.Selector(group.Error)
+		if listed != pasted && strings.ReplaceAll(listed, "'", "") == pasted {
+			return cli.UsageError("-error fits two errors that differ only in quotes: write each quote as %s to select "+
+				"the one that has them, or use -filter for the other", cli.EscapedQuote)
+		}
+	}
+	return nil
 }
 
 // fetchListedErrors returns the errors that endpoint lists for a queue, or none if the user may not see them.
