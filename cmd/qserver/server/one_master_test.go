@@ -444,6 +444,7 @@ func TestMasterAsksSlaveByCertificateName(t *testing.T) {
 func TestMasterReportsSlaveThatItCannotAsk(t *testing.T) {
 	master, _, ca := startTLSPair(t, false /* masterTrusts */)
 	master.awaitOverTLS(ca, "/api/v1/summary", "would not notice a promotion of slave 2")
+	master.awaitOverTLS(ca, "/api/v1/summary", `"cause":"faulty"`) // or the dashboard calls it disconnected
 }
 
 // enqueueOverHTTP returns the ID of a new job.

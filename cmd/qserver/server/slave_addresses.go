@@ -108,6 +108,7 @@ func (s *instance) unaskableSlaveProblems() (problems []apitypes.Problem) {
 		problems = append(problems, apitypes.Problem{
 			Kind:   apitypes.ProblemFollower,
 			Level:  apitypes.LevelWarn,
+			Cause:  apitypes.CauseFaulty,
 			Server: name,
 			Text: fmt.Sprintf("this master would not notice a promotion of slave %s, because it cannot query it: %s",
 				name, oneLine(checks[name].err)),
