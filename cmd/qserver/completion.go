@@ -147,6 +147,7 @@ func argumentCandidates(
 	flagPlaceholders := make(map[string]string)
 	for _, option := range flags {
 		flagPlaceholders["-"+option.Name] = option.Placeholder
+		flagPlaceholders["--"+option.Name] = option.Placeholder
 	}
 
 	args := append(slices.Clone(before), word)
@@ -159,11 +160,11 @@ func argumentCandidates(
 		return remote.ServerNames()
 	case strings.HasPrefix(placeholder, "NAME=VALUE"):
 		return settingCandidates()
-	case placeholder != "" && strings.ToLower(placeholder) == placeholder:
-		// A lower-case placeholder lists the choices themselves.
-		return strings.Split(placeholder, "|")
 	}
-	return nil
+
+	// The lower-case parts of a placeholder, as in "NUMBER|ordered|none", are the choices themselves.
+	isName := func(part string) bool { return part == "" || strings.ToLower(part) != part }
+	return slices.DeleteFunc(strings.Split(placeholder, "|"), isName)
 }
 
 // flagNames returns the name of each flag, with its dash.
