@@ -1,7 +1,7 @@
 // Package access authenticates users and decides what they may do with each queue.
 //
 // [Accounts] holds the users of a reloadable auth file, each with a password or a token. [Checker] throttles
-// password guessing, and [Permissions] are the permissions of a [User]. Start reading at [Accounts.Login] and
+// password guessing, and [Permissions] say what a [User] may do. Start reading at [Accounts.Login] and
 // [Permissions.May].
 //
 // Permissions are written as space-separated grants of the form VERBS=QUEUES, where a trailing * makes a queue name
@@ -50,7 +50,7 @@ func (r Permission) String() string {
 // includes reports whether r has every wanted permission.
 func (r Permission) includes(wanted Permission) bool { return r&wanted == wanted }
 
-// Permissions are a user's permissions. They are immutable. A nil *Permissions allows everything.
+// Permissions say what a user may do. They are immutable. A nil *Permissions allows everything.
 type Permissions struct {
 	text       string
 	everywhere Permission // for all queues

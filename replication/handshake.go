@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"qserver/internal/release"
+	"qserver/replication/release"
 	"qserver/storage"
 	"qserver/storage/queue"
 	"qserver/storage/replica"

@@ -19,8 +19,7 @@ import (
 //   - cancelLoop removes all others, mostly with the steps of a bulk delete.
 //
 // The loop stores no progress, because the batch's counts say what is left. So it continues on any later master, is not
-// subject to the limit on actions, and cannot be stopped like one. To release 1.8, the batch is merely aborted: while
-// such a node is the master, the remaining members run.
+// subject to the limit on actions, and cannot be stopped like one.
 
 var (
 	errJoinCanceled   = fmt.Errorf("%w, and no job can join because it was canceled", ErrBatchAborted)

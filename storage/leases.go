@@ -285,7 +285,7 @@ func (cm *committer) prepareLeaseTransfer() {
 // store must stop leading before the index lock is released.
 func (cm *committer) suspendLeasesLocked() {
 	// Take back the leases that no client has received, which the next master must not inherit.
-	for _, unsent := range cm.ix.BeginHandover() {
+	for _, unsent := range cm.ix.BeginTransfer() {
 		cm.ix.Undeliver(unsent)
 	}
 

@@ -205,7 +205,7 @@ func (t *previewTally) needsSamples(state MessageState) bool {
 
 // add counts a message. It also keeps it as a candidate for the preview's sample messages, if more are needed and the
 // search has returned its body. holder returns the worker, and is called only for a reserved message.
-func (t *previewTally) add(state MessageState, row *queue.Row, holder func() WorkerInfo) {
+func (t *previewTally) add(state MessageState, row *queue.Row, worker func() WorkerInfo) {
 	t.states[state]++
 	t.matches++
 	isFirstInField := t.fields.add(row.ID)
@@ -218,7 +218,7 @@ func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Wor
 
 	msg := messageOf(state, row)
 	if state == Reserved {
-		msg.ReservedBy = new(holder())
+		msg.ReservedBy = new(worker())
 	}
 	t.candidates[state] = append(t.candidates[state], msg)
 	t.candidateBytes[state] += msg.Size

@@ -11,7 +11,7 @@ import (
 	"qserver/storage/settings"
 )
 
-// RecurringJob is a recurring job: it enqueues a message at the times that Line specifies.
+// RecurringJob enqueues a message at the times that Line specifies.
 type RecurringJob struct {
 	Name, Queue     string
 	Line            string // see package cron
@@ -316,8 +316,8 @@ type recurringRun struct {
 // read.
 var errRecurringJobChanged = errors.New("the schedule has changed")
 
-// enqueueRun enqueues the message of recurring job. The same record advances the recurring job to next (Unix ms), so a
-// crash cannot separate the two.
+// enqueueRun enqueues the message of a recurring job. The same record advances the recurring job to next (Unix ms), so
+// a crash cannot separate the two.
 func (sess *Session) enqueueRun(recurring *queue.RecurringJob, next int64) (id uint64, err error) {
 	req := PutRequest{
 		Body:      recurring.Body,
@@ -448,47 +448,47 @@ func (s *Store) nextRecurringJobToRun() *queue.RecurringJob {
 
 // runRecurringJob enqueues or skips the due run of sched, and advances it. It pauses a recurring job that cannot be
 // parsed. After an error, the run is still due.
-func (sess *Session) runRecurringJob(sched *queue.RecurringJob, now time.Time) error {
-	enqueue, next, err := planRun(sched, now)
+func (sess *Session) runRecurringJob(recurring *queue.RecurringJob, now time.Time) error {
+	enqueue, next, err := planRun(recurring, now)
 	if err != nil {
 		sess.store.log.Error("recurring job paused: its schedule can no longer be parsed",
-			"schedule", sched.Name, "err", err)
+			"schedule", recurring.Name, "err", err)
 
-		paused := *sched
+		paused := *recurring
 		paused.Next = 0
 		paused.Paused = true
-		_, err = sess.replaceRecurringJob(sched.Name, sched, &paused)
+		_, err = sess.replaceRecurringJob(recurring.Name, recurring, &paused)
 		return err
 	}
 
 	if !enqueue {
-		advanced := sched.Moved(next, sched.Last, sched.LastID) // a copy that is due at next, with the same last run
-		_, err = sess.replaceRecurringJob(sched.Name, sched, advanced)
+		advanced := recurring.Moved(next, recurring.Last, recurring.LastID) // a copy that is due at next, with the same last run
+		_, err = sess.replaceRecurringJob(recurring.Name, recurring, advanced)
 		return err
 	}
 
-	_, err = sess.enqueueRun(sched, next)
+	_, err = sess.enqueueRun(recurring, next)
 	sess.skipWaitForSlaves() // no client awaits a response
 	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) || errors.Is(err, errNeverDue) {
-		return sess.skipRefusedRun(sched, now, next, err)
+		return sess.skipRefusedRun(recurring, now, next, err)
 	}
 	return err
 }
 
 // skipRefusedRun advances sched to next, past a run that its queue has refused. The run is recorded, and not retried.
-func (sess *Session) skipRefusedRun(sched *queue.RecurringJob, now time.Time, next int64, refusal error) error {
+func (sess *Session) skipRefusedRun(recurring *queue.RecurringJob, now time.Time, next int64, refusal error) error {
 	const noMessageID = 0
-	previousSkipped := sched.Last != 0 && sched.LastID == noMessageID
+	previousSkipped := recurring.Last != 0 && recurring.LastID == noMessageID
 	if !previousSkipped {
 		reason := "its queue is paused or full"
 		if errors.Is(refusal, errNeverDue) {
 			reason = "its delay reaches beyond its TTL"
 		}
-		sess.store.log.Warn("recurring job skipped: "+reason, "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
+		sess.store.log.Warn("recurring job skipped: "+reason, "schedule", recurring.Name, "queue", recurring.Queue, "err", refusal)
 	}
 
-	advanced := sched.Moved(next, now.UnixMilli(), noMessageID)
-	_, err := sess.replaceRecurringJob(sched.Name, sched, advanced)
+	advanced := recurring.Moved(next, now.UnixMilli(), noMessageID)
+	_, err := sess.replaceRecurringJob(recurring.Name, recurring, advanced)
 	return err
 }
 

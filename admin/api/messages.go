@@ -52,14 +52,14 @@ func (r *request) messageToJSON(msg *storage.Message) apitypes.Message {
 		BatchResult: storage.BatchStatusToJSON(msg.BatchResult),
 	}
 
-	if holder := msg.ReservedBy; holder != nil {
+	if worker := msg.ReservedBy; worker != nil {
 		result.ReservedBy = &apitypes.WorkerInfo{
-			Address: validUTF8(holder.Address),
-			User:    validUTF8(holder.User),
-			Name:    validUTF8(holder.Name),
-			HeldMS:  r.handler.now().Sub(holder.Since).Milliseconds(),
-			LeaseMS: holder.Lease.Milliseconds(),
-			Receipt: holder.Receipt,
+			Address: validUTF8(worker.Address),
+			User:    validUTF8(worker.User),
+			Name:    validUTF8(worker.Name),
+			HeldMS:  r.handler.now().Sub(worker.Since).Milliseconds(),
+			LeaseMS: worker.Lease.Milliseconds(),
+			Receipt: worker.Receipt,
 		}
 	}
 	return result

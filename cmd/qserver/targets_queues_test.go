@@ -207,7 +207,7 @@ func queueStates(t *testing.T, environ []string) map[string]string {
 			note(own.Name, "rate="+string(rate))
 		}
 	}
-	for _, job := range queryTarget[struct{ RecurringJobs []apitypes.RecurringJob }](t, "cron list", environ)[0].RecurringJobs {
+	for _, job := range queryTarget[struct{ Schedules []apitypes.RecurringJob }](t, "cron list", environ)[0].Schedules {
 		note(job.Queue, "cron")
 	}
 	return states

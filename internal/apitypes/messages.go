@@ -220,7 +220,7 @@ type Action struct {
 	Error   string           `json:"error,omitempty"` // why it ended early
 }
 
-// RecurringJob is a recurring job. The run times and results, from Next on, appear only in responses.
+// RecurringJob enqueues a message on a schedule. The run times and results, from Next on, appear only in responses.
 type RecurringJob struct {
 	Name     string  `json:"name,omitempty"`
 	Queue    string  `json:"queue,omitempty"`

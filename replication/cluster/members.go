@@ -9,8 +9,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/release"
 	"qserver/internal/shell"
+	"qserver/replication/release"
 )
 
 // Membership changes take n.membershipMu, and additions n.formatMu before it, so their callers must hold neither. The

@@ -5,7 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/release"
+	"qserver/replication/release"
 )
 
 // A node that runs a release before 1.9 counts as unreachable, and Raft neither connects to it nor gets its requests.

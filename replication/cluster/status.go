@@ -13,8 +13,8 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
-	"qserver/internal/release"
 	"qserver/internal/shell"
+	"qserver/replication/release"
 	"qserver/replication/secretkey"
 )
 

@@ -23,8 +23,8 @@ func (f *File) Lookup(queueNum uint32, wanted []SortKey, use func(i int, row *qu
 			return f.corruptError("queue row", err)
 		}
 
-		for i, place := range wanted {
-			row, found, err := f.lookupOne(view, &q, place)
+		for i, sortKey := range wanted {
+			row, found, err := f.lookupOne(view, &q, sortKey)
 			if err := f.ignoreCorruption(err); err != nil {
 				return err
 			}
@@ -41,13 +41,13 @@ func (f *File) Lookup(queueNum uint32, wanted []SortKey, use func(i int, row *qu
 }
 
 // lookupOne reads a message with its body. found is false if it is absent or purged, and after an error.
-func (f *File) lookupOne(view *tree.View, q *schema.Queue, place SortKey) (row queue.Row, found bool, err error) {
-	key, err := f.keyByID(view, q.Num, place.ID)
+func (f *File) lookupOne(view *tree.View, q *schema.Queue, sortKey SortKey) (row queue.Row, found bool, err error) {
+	key, err := f.keyByID(view, q.Num, sortKey.ID)
 	if err != nil {
 		return row, false, err
 	}
 	if key == nil {
-		key = schema.MessageKey(q.Num, queue.LaneReady, place.Order, place.ID)
+		key = schema.MessageKey(q.Num, queue.LaneReady, sortKey.Order, sortKey.ID)
 	}
 
 	value, found, err := view.Get(schema.Messages, key)

@@ -20,13 +20,13 @@ func TestEveryFieldIsCopied(t *testing.T) {
 	}
 	timer := Timer{Stamp: 1, Position: 1, GroupHash: all.GroupHash, Stored: &Row{More: all}}
 
-	const ofDeath = "Died Group Worker Suspect "
+	const ofDeath = "Died ErrorClass Worker Suspect "
 	for path, tt := range map[string]struct {
 		got     *Fields
 		dropped string
 	}{
 		"encoding": {decoded, ""},
-		"replay":   {KeptFields(all), "Next GroupText Schedule Class Holds"},
+		"replay":   {KeptFields(all), "Next ErrorClassText RecurringJob Class Holds"},
 		"redrive":  {newRedrivenMessage(nil, &Row{More: all}, 1).fields, ofDeath + "Position Holds"},
 		"expiry":   {timer.stubMessage(LaneReady).fields, ofDeath + "Holds"},
 		"update":   {all.copyToPlace(all), ofDeath},

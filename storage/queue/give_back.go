@@ -89,7 +89,7 @@ func withWaitEnded(errorText []byte) []byte {
 
 // RetryErrorClass is errorclass.Of for a retry. A job that was given back is listed under that reason, not an earlier
 // error.
-func RetryErrorClass(errorText []byte) (text []byte, group uint64) {
+func RetryErrorClass(errorText []byte) (text []byte, errorClass uint64) {
 	if reason, _ := GiveBackNote(errorText); reason != nil {
 		return errorclass.Of(reason)
 	}

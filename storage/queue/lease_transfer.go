@@ -9,9 +9,9 @@ import (
 	"qserver/jobs/attempts"
 )
 
-// BeginHandover prepares a leadership transfer. It returns the leases that no client has received, which the next
+// BeginTransfer prepares a leadership transfer. It returns the leases that no client has received, which the next
 // master must not inherit.
-func (ix *Index) BeginHandover() (unsent []*Reservation) {
+func (ix *Index) BeginTransfer() (unsent []*Reservation) {
 	// End the waiting gets, or they would reserve the messages that are released while the caller holds the lock.
 	ix.endCurrentWaits()
 

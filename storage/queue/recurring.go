@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// RecurringJob is a recurring job, which enqueues a message at the times of its cron expression. It is immutable: each
+// RecurringJob enqueues a message at the times of its cron expression. It is immutable: each
 // run creates a new RecurringJob.
 type RecurringJob struct {
 	Name       string

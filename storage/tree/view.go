@@ -164,20 +164,20 @@ func (v *View) Scan(table int, from, to []byte, fn func(key, value []byte) error
 }
 
 // ScanIntact calls fn for each intact row of the table in [from, to), as Scan does. Instead of stopping at a corrupt
-// row or page, it passes the error to damaged and continues. If damaged is nil, corruption is an error.
+// row or page, it passes the error to onCorrupt and continues. If onCorrupt is nil, corruption is an error.
 func (v *View) ScanIntact(table int, from, to []byte, fn func(key, value []byte) error,
-	damaged func(*CorruptError)) (err error) {
-	return v.ScanWithDeleted(table, from, to, fn, nil, damaged)
+	onCorrupt func(*CorruptError)) (err error) {
+	return v.ScanWithDeleted(table, from, to, fn, nil, onCorrupt)
 }
 
 // ScanWithDeleted calls fn, in key order, for each row of the table in the range [from, to). A nil bound is open. It
 // stops at fn's first error and returns it, or nil for ErrStop.
 //
 // deleted, unless nil, is called for each tombstone that the scan skips, with the bytes read for it. By returning
-// ErrStop from there, a caller can bound the time of a scan. damaged is called for each corrupt row or page, which is
+// ErrStop from there, a caller can bound the time of a scan. onCorrupt is called for each corrupt row or page, which is
 // then skipped. If it is nil, corruption is an error.
 func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []byte) error,
-	deleted func(key []byte, size int) error, damaged func(*CorruptError)) (err error) {
+	deleted func(key []byte, size int) error, onCorrupt func(*CorruptError)) (err error) {
 	packed, err := v.packed(table) // nil unless the table stores many small rows per bbolt value
 	if err != nil {
 		return err
@@ -186,10 +186,10 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	// scan carries the callbacks for any kind of table. For packed rows, yieldRange also fills scan.cursors.
 	scan := &packedScan{onDeleted: deleted}
 	sawCorruption := false
-	if damaged != nil {
+	if onCorrupt != nil {
 		scan.onCorrupt = func(corruption *CorruptError) {
 			sawCorruption = true
-			damaged(corruption)
+			onCorrupt(corruption)
 		}
 	}
 

@@ -61,14 +61,14 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		}
 		return listRecurringJobs(ctx, server, *asJSON, cli.NewScreen(stdout, environ))
 	case "add":
-		name, schedule, err := parseSchedule(flags, args)
+		name, recurring, err := parseRecurringJob(flags, args)
 		if err != nil {
 			return err
 		}
 
 		queue := flags.Lookup("queue").Value.String()
 		newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(queue)
-		return changeRecurringJob(ctx, server, action, name, schedule, *asJSON, stdout)
+		return changeRecurringJob(ctx, server, action, name, recurring, *asJSON, stdout)
 	case "remove", "run", "pause", "resume":
 		operands, err := cli.Parse(flags, args, "NAME")
 		if err != nil {
@@ -76,7 +76,7 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		}
 		return changeRecurringJob(ctx, server, action, operands[0], nil, *asJSON, stdout)
 	case "-h", "-help", "--help":
-		_, _, err := parseSchedule(flags, []string{action}) // add has all the flags
+		_, _, err := parseRecurringJob(flags, []string{action}) // add has all the flags
 		return err
 	case "":
 		return cli.UsageError("cron: ACTION is missing (qserver cron -help)")
@@ -89,24 +89,24 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 // maxRecurringJobBody is the server's limit for the body of a recurring job.
 const maxRecurringJobBody = 64 << 10
 
-// parseSchedule parses the arguments of qserver cron add into the API's request for a recurring job.
+// parseRecurringJob parses the arguments of qserver cron add into the API's request for a recurring job.
 //
 // Names and bodies may contain bytes that JSON cannot carry. The request therefore has the queue's name URL-escaped in
 // the field Escaped, and the body in the field Base64. The job's name is returned separately, for use in the URL.
-func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apitypes.RecurringJob, err error) {
+func parseRecurringJob(flags *cli.Flags, args []string) (name string, recurring *apitypes.RecurringJob, err error) {
 	flags = flags.Group("Flags for add, which requires -queue and either -body or -body-file")
-	schedule = new(apitypes.RecurringJob)
+	recurring = new(apitypes.RecurringJob)
 	var ttl time.Duration
 	queue := flags.String("queue", "QUEUE", "", "destination queue")
 	flags.Func("body", "TEXT", "", "message body", func(text string) error {
-		schedule.Base64 = []byte(text) // encoding/json does the encoding
+		recurring.Base64 = []byte(text) // encoding/json does the encoding
 		return nil
 	})
 	bodyFile := flags.String("body-file", "FILE", "", "read the body from a file")
-	flags.StringVar(&schedule.Missed, "missed", "once|skip", "once",
-		"after downtime, enqueue one message for all missed runs, or skip them")
+	flags.StringVar(&recurring.Missed, "missed", "once|skip", "once",
+		"enqueue one message for all runs that are over a minute late, or skip them")
 	flags.Func("priority", "NUMBER", "",
-		"lower numbers are delivered first (default 1024, or the queue's setting)", optionalNumber(&schedule.Priority))
+		"lower numbers are delivered first (default 1024, or the queue's setting)", optionalNumber(&recurring.Priority))
 	flags.Func("ttl", "DURATION", "",
 		"expire each message after this long (default never, or the queue's setting)",
 		value.Duration(&ttl, 0, maxDelayOrTTL))
@@ -118,26 +118,26 @@ func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apit
 	name = operands[0]
 	cronExpression := operands[1]
 
-	if err := checkRecurringJobFlags(schedule, *queue, *bodyFile); err != nil {
+	if err := checkRecurringJobFlags(recurring, *queue, *bodyFile); err != nil {
 		return "", nil, err
 	}
 
-	schedule.Escaped = url.PathEscape(*queue)
-	schedule.Line = cronExpression
-	schedule.TTLMS = ttl.Milliseconds()
+	recurring.Escaped = url.PathEscape(*queue)
+	recurring.Line = cronExpression
+	recurring.TTLMS = ttl.Milliseconds()
 	if *bodyFile != "" {
-		schedule.Base64, err = readRecurringJobBody(*bodyFile)
+		recurring.Base64, err = readRecurringJobBody(*bodyFile)
 		if err != nil {
 			return "", nil, err
 		}
 	}
-	return name, schedule, nil
+	return name, recurring, nil
 }
 
 // checkRecurringJobFlags returns a usage error if a flag of qserver cron add is missing, invalid or excluded by
 // another.
-func checkRecurringJobFlags(schedule *apitypes.RecurringJob, queue, bodyFile string) error {
-	hasBody := schedule.Base64 != nil
+func checkRecurringJobFlags(recurring *apitypes.RecurringJob, queue, bodyFile string) error {
+	hasBody := recurring.Base64 != nil
 	hasBodyFile := bodyFile != ""
 
 	switch {
@@ -147,8 +147,8 @@ func checkRecurringJobFlags(schedule *apitypes.RecurringJob, queue, bodyFile str
 		return cli.UsageError("cron: -body or -body-file is missing (qserver cron -help)")
 	case hasBody && hasBodyFile:
 		return cli.UsageError("cron: give -body or -body-file, not both")
-	case !slices.Contains([]string{"", "once", "skip"}, schedule.Missed):
-		return cli.UsageError("cron: -missed must be once or skip, not %q", schedule.Missed)
+	case !slices.Contains([]string{"", "once", "skip"}, recurring.Missed):
+		return cli.UsageError("cron: -missed must be once or skip, not %q", recurring.Missed)
 	}
 	return nil
 }
@@ -210,7 +210,7 @@ func sendRecurringJobAction(
 }
 
 // recurringJobOutcomeText describes the named recurring job after an action, as in "is paused".
-func recurringJobOutcomeText(action, name string, schedule *apitypes.RecurringJob, enqueuedID uint64) string {
+func recurringJobOutcomeText(action, name string, recurring *apitypes.RecurringJob, enqueuedID uint64) string {
 	switch {
 	case action == "remove":
 		return "is removed"
@@ -218,12 +218,12 @@ func recurringJobOutcomeText(action, name string, schedule *apitypes.RecurringJo
 		return fmt.Sprintf("has enqueued message %d", enqueuedID)
 	case action == "pause":
 		return "is paused"
-	case schedule.Paused != nil && *schedule.Paused:
+	case recurring.Paused != nil && *recurring.Paused:
 		return "is still paused: " + commandLine("cron resume", name)
-	case schedule.Next.IsZero():
+	case recurring.Next.IsZero():
 		return "is finished: its time has passed"
 	default:
-		return "is due next at " + clockText(schedule.Next)
+		return "is due next at " + clockText(recurring.Next)
 	}
 }
 
@@ -233,25 +233,25 @@ func listRecurringJobs(ctx context.Context, server *remote.Server, asJSON bool, 
 		return printListJSON(ctx, server, cronPath, "schedules", screen)
 	}
 
-	schedules, err := fetchList[apitypes.RecurringJob](ctx, server, cronPath, "schedules")
+	recurringJobs, err := fetchList[apitypes.RecurringJob](ctx, server, cronPath, "schedules")
 	if err != nil {
 		return err
 	}
-	if len(schedules) == 0 {
+	if len(recurringJobs) == 0 {
 		_, err := fmt.Fprintln(screen, "there are no recurring jobs")
 		return err
 	}
 
 	table := cli.NewTable("name", "queue", "next", "last", "times")
-	for _, schedule := range schedules {
-		table.Row(recurringJobRow(schedule)...)
+	for _, recurring := range recurringJobs {
+		table.Row(recurringJobRow(recurring)...)
 	}
 	if err := table.Write(screen); err != nil {
 		return err
 	}
 
 	note := ""
-	if slices.ContainsFunc(schedules, func(job apitypes.RecurringJob) bool { return job.LegacyDays }) {
+	if slices.ContainsFunc(recurringJobs, func(job apitypes.RecurringJob) bool { return job.LegacyDays }) {
 		note = legacyDaysNote
 	}
 	_, err = io.WriteString(screen, note)
@@ -259,24 +259,24 @@ func listRecurringJobs(ctx context.Context, server *remote.Server, asJSON bool, 
 }
 
 // recurringJobRow returns the cells of one recurring job for listRecurringJobs.
-func recurringJobRow(schedule apitypes.RecurringJob) []string {
-	next := clockText(schedule.Next)
-	if schedule.Paused != nil && *schedule.Paused {
+func recurringJobRow(recurring apitypes.RecurringJob) []string {
+	next := clockText(recurring.Next)
+	if recurring.Paused != nil && *recurring.Paused {
 		next = "paused"
-	} else if schedule.Next.IsZero() {
+	} else if recurring.Next.IsZero() {
 		next = "finished"
 	}
 
-	last := clockText(schedule.Last)
-	if !schedule.Last.IsZero() && schedule.LastID == 0 { // it was due, but its queue was paused or full
+	last := clockText(recurring.Last)
+	if !recurring.Last.IsZero() && recurring.LastID == 0 { // it was due, but its queue was paused or full
 		last += " (not stored)"
 	}
 
-	times := schedule.Line
-	if schedule.LegacyDays { // it keeps an earlier release's rule for days, which legacyDaysNote explains
+	times := recurring.Line
+	if recurring.LegacyDays { // it keeps an earlier release's rule for days, which legacyDaysNote explains
 		times += " (legacy)"
 	}
-	return []string{cli.Quoted(schedule.Name), cli.Quoted(schedule.Queue), next, last, times}
+	return []string{cli.Quoted(recurring.Name), cli.Quoted(recurring.Queue), next, last, times}
 }
 
 const legacyDaysNote = `

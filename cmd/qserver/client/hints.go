@@ -115,26 +115,26 @@ func (b *bulkRequest) peekCommandLine(queue string) string {
 
 // hintRecurringMatches names the recurring jobs, of any queue, that would enqueue the text of -search again.
 func (b *bulkRequest) hintRecurringMatches(ctx context.Context, server *remote.Server, stderr io.Writer) {
-	schedules, err := fetchList[apitypes.RecurringJob](ctx, server, cronPath, "schedules")
+	recurringJobs, err := fetchList[apitypes.RecurringJob](ctx, server, cronPath, "schedules")
 	if err != nil {
 		fmt.Fprintf(stderr, "cannot search the recurring jobs: %s\n", cli.Printable(err.Error()))
 		return
 	}
 
 	search := b.search()
-	for _, schedule := range schedules {
-		body := schedule.Base64 // already decoded by encoding/json
+	for _, recurring := range recurringJobs {
+		body := recurring.Base64 // already decoded by encoding/json
 		if len(body) == 0 {
-			body = []byte(schedule.Body)
+			body = []byte(recurring.Body)
 		}
 
-		result := search.Check(body, schedule.Flags)
+		result := search.Check(body, recurring.Flags)
 		if result.Matched {
 			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n",
-				cli.Quoted(schedule.Name), commandLine("cron remove", schedule.Name))
+				cli.Quoted(recurring.Name), commandLine("cron remove", recurring.Name))
 		} else if result.Unread {
 			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n",
-				cli.Quoted(schedule.Name))
+				cli.Quoted(recurring.Name))
 		}
 	}
 }

@@ -159,10 +159,10 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 		}
 	}
 
-	if holder := msg.ReservedBy; holder != nil {
-		worker := workerLabel(holder.Name, holder.User, holder.Address)
-		heldFor := wording.Duration(holder.HeldMS)
-		row("held by", fmt.Sprintf("%s for %v, lease left: %s", worker, heldFor, leaseText(holder.LeaseMS)))
+	if reservedBy := msg.ReservedBy; reservedBy != nil {
+		worker := workerLabel(reservedBy.Name, reservedBy.User, reservedBy.Address)
+		heldFor := wording.Duration(reservedBy.HeldMS)
+		row("held by", fmt.Sprintf("%s for %v, lease left: %s", worker, heldFor, leaseText(reservedBy.LeaseMS)))
 	}
 
 	if msg.Error != "" {

@@ -276,9 +276,9 @@ func writeReserved(screen cli.Screen, reserved []apitypes.Message) error {
 	fmt.Fprintln(screen)
 	table := cli.NewTable(">reserved", "held by", ">for", ">lease left", ">failed before", "~body")
 	for _, msg := range reserved {
-		holder := msg.ReservedBy
-		if holder == nil {
-			holder = new(apitypes.WorkerInfo)
+		worker := msg.ReservedBy
+		if worker == nil {
+			worker = new(apitypes.WorkerInfo)
 		}
 		if msg.Job != nil {
 			msg.Preview = msg.Job.Class + " " + jobinfo.Arguments(msg.Job)
@@ -286,9 +286,9 @@ func writeReserved(screen cli.Screen, reserved []apitypes.Message) error {
 
 		table.Row(
 			fmt.Sprint(msg.ID),
-			workerLabel(holder.Name, holder.User, holder.Address),
-			wording.Age(holder.HeldMS),
-			leaseText(holder.LeaseMS),
+			workerLabel(worker.Name, worker.User, worker.Address),
+			wording.Age(worker.HeldMS),
+			leaseText(worker.LeaseMS),
 			countText(int64(msg.Deliveries)),
 			cli.Printable(msg.Preview),
 		)

@@ -97,8 +97,8 @@ func checkDirectory(path string, asJSON bool, stdout, stderr io.Writer) error {
 	}
 
 	if count := len(report.Problems); count > 0 {
-		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrCorrupt, count, cli.Plural(count, "problem"))
-		return errors.Join(cli.WithCode(cli.ExitData, damaged), writeErr)
+		corrupt := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrCorrupt, count, cli.Plural(count, "problem"))
+		return errors.Join(cli.WithCode(cli.ExitData, corrupt), writeErr)
 	}
 	return writeErr
 }

@@ -96,7 +96,6 @@ func newStoppedSlave(t *testing.T) *instance {
 }
 
 func TestWhichRefusalsLetTheMasterResume(t *testing.T) {
-	const save = "save the role in the data directory: "
 	for _, tt := range []struct {
 		status              int
 		text, code, applied string
@@ -107,17 +106,7 @@ func TestWhichRefusalsLetTheMasterResume(t *testing.T) {
 		{500, "not promoted: /role:", "failed", "unknown", false, false},
 		{500, "not promoted:", "not_promoted", "", false, false},
 		{500, "not promoted:", "from_the_future", "no", true, false},
-
-		// 1.7
-		{503, "not promoted: this server is reopening its data", "", "", true, true},
-		{500, "not promoted: " + save + "sync /data: input/output error", "", "", true, true},
-		{409, "not promoted: this server is already a master, in epoch 1", "", "", true, false},
-		{500, "outcome unknown: " + save + "sync /data: input/output error", "", "", false, false},
-
-		// 1.6
-		{500, save + "write /data/.role-123: input/output error", "", "", true, false},
-		{500, save + "remove /data/role: input/output error", "", "", true, false},
-		{500, save + "sync /data: input/output error", "", "", false, false},
+		{500, "not promoted:", "", "", false, false},
 	} {
 		slave := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			httpjson.Write(w, tt.status, apitypes.Error{Error: tt.text, Code: tt.code, Applied: tt.applied})
