@@ -57,7 +57,7 @@ func Selector(text string) string {
 
 // pastesAsOneWord matches text whose quotes are paired. What they enclose is exposed to the shell, so it must have no
 // space, command, variable, redirection or escape.
-var pastesAsOneWord = regexp.MustCompile(`^(?:[^']|'[\pL\pN‹›_.:/@%+,=-]*')*$`)
+var pastesAsOneWord = regexp.MustCompile(`^(?:[^']|'[\pL\pN‹›_.:/@%+,-]*')*$`)
 
 // PrintableLines escapes control characters and invalid UTF-8 in text, but keeps its line breaks and tabs.
 func PrintableLines(text string) string {

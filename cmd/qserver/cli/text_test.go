@@ -42,6 +42,7 @@ func TestSelectorEscapesOnlyDangerousQuotes(t *testing.T) {
 		`no '$(touch x)'`:                              true,
 		"no '`touch x`'":                               true,
 		`no '; touch x; '`:                             true,
+		`'=ls' failed`:                                 true, // zsh expands =COMMAND
 		`no ' -delete -yes '`:                          true,
 		`no ' '-delete' '`:                             true,
 		`no ' \-delete '`:                              true,
