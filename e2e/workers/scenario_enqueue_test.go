@@ -92,13 +92,14 @@ func (c *trial) wrongServer() {
 	cache, err := net.Listen("tcp", "127.0.0.1:0") // it ignores the argument of stats
 	c.must(err)
 	defer cache.Close()
+	responses := map[string]string{"stats": "STAT pid 1\r\nEND\r\n", "version": "VERSION 3.0.0\r\n", "ms": "HD c1\r\n"}
 	go func() {
 		for conn, err := cache.Accept(); err == nil; conn, err = cache.Accept() {
 			go func() {
 				defer conn.Close()
 				for lines := bufio.NewScanner(conn); lines.Scan(); {
 					verb, _, _ := strings.Cut(lines.Text(), " ")
-					fmt.Fprint(conn, map[string]string{"stats": "STAT pid 1\r\nEND\r\n", "ms": "HD c1\r\n"}[verb])
+					fmt.Fprint(conn, responses[verb])
 				}
 			}()
 		}
