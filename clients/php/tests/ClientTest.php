@@ -179,6 +179,78 @@ final class ClientTest extends TestCase
         }
     }
 
+    /** @return iterable<string, array{string, ?string, bool}> the arguments of testServerVersion() */
+    public static function versions(): iterable
+    {
+        $refusedAs = [
+            'VERSION 1.0.0' => '1.0',
+            'VERSION 1.8.0+0123456789ab' => '1.8',
+            'VERSION 1.9.0' => null,
+            'VERSION 1.10.0' => null,
+            'VERSION 2.0.0' => null,
+            'VERSION devel' => null,
+            'ERROR' => null,
+            'SERVER_ERROR unsupported' => null,
+        ];
+        foreach ($refusedAs as $reply => $release) {
+            yield $reply => [$reply, $release, false];
+            yield "$reply after a login" => [$reply, $release, true];
+        }
+    }
+
+    /** @dataProvider versions */
+    public function testServerVersion(string $reply, ?string $refusedAs, bool $needsLogin): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $host = stream_socket_get_name($server, false);
+        $program = $this->php('
+            try {
+                echo $client->enqueue("q", "x");
+            } catch (Qserver\Exception\QserverException $error) {
+                echo $error::class, ": ", $error->getMessage();
+            }
+        ', "qserver://ann:pw@$host?timeout=60&retry=0");
+
+        // Each reply waits for the version request too, which therefore cannot take a round trip of its own.
+        $peer = stream_socket_accept($server, 60);
+        if ($needsLogin) {
+            $refusal = 'CLIENT_ERROR unauthenticated';
+            self::answer($peer, "stats qserver\r\nversion", "$refusal\r\n$refusal");
+            self::answer($peer, "set login 0 0 6\r\nann pw\r\nversion", "STORED\r\n$reply");
+        } else {
+            self::answer($peer, "stats qserver\r\nversion", "END\r\n$reply");
+        }
+
+        if ($refusedAs === null) {
+            self::assertStringStartsWith('ms q 1 ', fgets($peer));
+            fwrite($peer, "HD c7\r\n");
+            self::same($program->finish(), '7');
+        } else {
+            self::same(stream_get_contents($peer), '');
+            self::same($program->finish(), Exception\RefusedException::class . ": $host: the server runs qserver "
+                . "$refusedAs, but this package needs 1.9 or later: "
+                . 'upgrade the server first, as docs/upgrading.md describes');
+        }
+    }
+
+    public function testReusedConnectionDoesNotAskForTheVersion(): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $program = $this->php('
+            define("Qserver\PHP_SAPI", "fpm-fcgi");
+            $request = fn () => (new Qserver\Client($argv[2], persistent: true))->enqueue("q", "x");
+            echo $request(), $request();
+        ', stream_socket_get_name($server, false) . '?timeout=60', 'fpm-fcgi');
+
+        $peer = stream_socket_accept($server, 60);
+        foreach (["stats qserver\r\nversion" => "END\r\nVERSION 2.0.0", 'stats qserver' => 'END'] as $hello => $reply) {
+            self::answer($peer, $hello, $reply);
+            self::assertStringStartsWith('ms q 1 ', fgets($peer));
+            self::answer($peer, 'x', 'HD c7');
+        }
+        self::same($program->finish(), '77');
+    }
+
     public function testRefusedOutcomes(): void
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');
@@ -194,15 +266,21 @@ final class ClientTest extends TestCase
 
         $peer = stream_socket_accept($server, 60);
         $exchanges = [
-            'stats qserver' => 'END',
+            "stats qserver\r\nversion" => "END\r\nVERSION 1.9.0",
             'md q Lrelease=0,position=back,id=7' => 'CLIENT_ERROR unknown queue option',
             "ms q 1 Lfail,ack,id=7\r\nx" => 'SERVER_ERROR object too large for cache',
             'md q Lid=7' => 'HD',
         ];
         foreach ($exchanges as $command => $reply) {
-            self::same(stream_get_contents($peer, strlen($command) + 2), "$command\r\n");
-            fwrite($peer, "$reply\r\n");
+            self::answer($peer, $command, $reply);
         }
         self::same($program->finish(), '11');
+    }
+
+    /** @param resource $peer */
+    private static function answer($peer, string $request, string $reply): void
+    {
+        self::same(stream_get_contents($peer, strlen($request) + 2), "$request\r\n");
+        fwrite($peer, "$reply\r\n");
     }
 }

@@ -17,7 +17,7 @@ final class FakeNode
     /** @var array<string, float> the seconds before it answers such a request. The key "*" stands for any other */
     public array $delays = [];
     /** @var array<string, string> */
-    public array $replies = ['hello' => 'END', 'ms' => 'HD c1', 'md' => 'HD', 'mg' => "VA 1 c7\r\nx"];
+    public array $replies = ['hello' => "END\r\nVERSION 2.0.0", 'ms' => 'HD c1', 'md' => 'HD', 'mg' => "VA 1 c7\r\nx"];
 
     public function report(?string $role, ?string $leader = null): void
     {
@@ -30,7 +30,7 @@ final class FakeNode
     public function answer(string $request): array
     {
         $this->requests[] = $request;
-        $this->received[] = $verb = $request === "stats qserver\r\n" ? 'hello' : strtok($request, " \r");
+        $this->received[] = $verb = $request === "stats qserver\r\nversion\r\n" ? 'hello' : strtok($request, " \r");
         return ["{$this->replies[$verb]}\r\n", $this->delays[$verb] ?? $this->delays['*'] ?? 0];
     }
 }

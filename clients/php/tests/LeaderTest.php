@@ -333,7 +333,8 @@ final class LeaderTest extends TestCase
             $other = stream_socket_server("tcp://127.0.0.1:0");
             echo stream_socket_get_name($own, false), ",", stream_socket_get_name($other, false), "\n";
             fgets($peer = stream_socket_accept($own));
-            fwrite($peer, "END\r\n");
+            fgets($peer);
+            fwrite($peer, "END\r\nVERSION 2.0.0\r\n");
             stream_socket_accept($other);
             $hash = md5(stream_get_contents($peer, (int) substr(fgets($peer), 5)));
             foreach (["VA 3", "2\r\n$hash[0]", substr($hash, 1) . "\r\n"] as $part) {
@@ -343,7 +344,9 @@ final class LeaderTest extends TestCase
         $call = '
             $address = Qserver\Internal\Address::resolve(0, $client->url->hosts[0])[0];
             $command = new Qserver\Internal\Command("ms", "q", body: random_bytes(12 << 20));
-            $reply = Qserver\Internal\Connection::open($client->url, $address, 60)->call($command);
+            $connection = Qserver\Internal\Connection::open($client->url, $address, 60);
+            $connection->logIn();
+            $reply = $connection->call($command);
             echo $reply->value === md5($command->body) ? "intact" : "damaged";';
 
         $servers = $clients = [];

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use Qserver\Exception\ConnectionException;
+use Qserver\Exception\RefusedException;
 use Qserver\Url;
 
 /**
@@ -48,6 +49,7 @@ final class Connection
      * Checks that the server responds within $timeout. Call logIn() next.
      *
      * @param resource $stream
+     * @param bool $asksVersion false for a stream whose server has already passed that check
      */
     public function __construct(
         public readonly Url $url,
@@ -55,6 +57,7 @@ final class Connection
         private readonly mixed $stream,
         float $timeout,
         public readonly ?PersistentSlot $slot = null,
+        private readonly bool $asksVersion = true,
     ) {
         $this->host = $address->host;
         $this->isOnlyAddress = $address->aloneInFamily && count(array_unique($url->hosts)) === 1;
@@ -74,17 +77,29 @@ final class Connection
         return new self($url, $address, Socket::open($address, $tls, $timeout, $slot), $timeout, $slot);
     }
 
-    /** @param ?float $limit replaces the URL's timeout */
+    /**
+     * Logs in if the server demands it, and refuses a server that is not qserver 1.9 or later.
+     *
+     * @param ?float $limit replaces the URL's timeout
+     */
     public function logIn(?float $limit = null): void
     {
         $url = $this->url;
         $reply = $this->firstReply;
         if ($url->user !== null && str_contains($reply->line, 'unauthenticated')) {
+            $this->readVersion(); // refused too, so the login asks again
             $token = "$url->user {$url->password()}";
             $reply = $this->handshake('set login 0 0 ' . strlen($token) . "\r\n$token\r\n", $limit);
             self::$refusedLogins += (int) ($reply->code !== 'STORED');
         }
         $reply->expect($this->host, 'END', 'STORED');
+
+        if (preg_match('/^VERSION (1\.[0-8])\./', $this->readVersion(), $match)) {
+            throw new RefusedException(
+                "$this->host: the server runs qserver $match[1], but this package needs 1.9 or later: "
+                    . 'upgrade the server first, as docs/upgrading.md describes',
+            );
+        }
     }
 
     /** Call this before any command, after which a follower would forward the question to its leader. */
@@ -211,14 +226,22 @@ final class Connection
         return $reply;
     }
 
-    /** Reads only one line, so that another server's statistics do not pass for END. */
+    /**
+     * Reads only one line, so that another server's statistics do not pass for END. The request for the version goes in
+     * the same write, which saves a round trip. readVersion() reads its reply.
+     */
     private function handshake(#[\SensitiveParameter] string $data, ?float $limit): Reply
     {
-        $this->write($data, $limit);
+        $this->write($this->asksVersion ? "{$data}version\r\n" : $data, $limit);
         $this->startWaiting(1, $limit); // a wrong password is answered a second late
         // In TLS 1.3, the first read reports that the server has refused the client's certificate.
         $start = (string) Socket::attempt($this->host, fn () => fgets($this->stream, self::LINE_SIZE));
         return $this->available(new Reply(substr($this->line($start), 0, -2)));
+    }
+
+    private function readVersion(): string
+    {
+        return $this->asksVersion ? $this->line() : '';
     }
 
     private function available(Reply $reply): Reply

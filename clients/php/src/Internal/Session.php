@@ -262,7 +262,7 @@ final class Session
         $hasAlternative = count($this->url->hosts) > 1 || !$address->alone || $this->url->connectTimeout !== null;
         $limit = min($this->url->timeout, $hasAlternative ? Socket::SHORT_TIMEOUT : INF);
         try {
-            $connection = new Connection($this->url, $address, $stream, $limit, $slot);
+            $connection = new Connection($this->url, $address, $stream, $limit, $slot, asksVersion: false);
         } catch (ConnectionException) {
             $this->last = $address;
             $address->failed = true;
