@@ -1,6 +1,7 @@
 package qserver
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -133,6 +134,8 @@ func TestCancelInterruptsAStalledWrite(t *testing.T) {
 	c := connect(t, listen(t, func(c net.Conn) {
 		io.CopyN(io.Discard, c, int64(len("stats qserver\r\n")))
 		io.WriteString(c, "END\r\n")
+		io.CopyN(io.Discard, c, int64(len("version\r\n")))
+		io.WriteString(c, "VERSION 2.0.0\r\n")
 		c.Read(make([]byte, 1))
 		cancel()
 		<-t.Context().Done()
@@ -140,6 +143,57 @@ func TestCancelInterruptsAStalledWrite(t *testing.T) {
 	_, err := c.Enqueue(ctx, Message{Queue: "q", Body: make([]byte, 16<<20)})
 	wantError(t, err, context.Canceled)
 	wantError(t, err, ErrUnknownOutcome)
+}
+
+// reportVersion forwards to target, but replaces its response to the command version.
+func reportVersion(t *testing.T, target, response string) string {
+	return listen(t, func(client net.Conn) {
+		server, err := net.Dial("tcp", target)
+		if err != nil {
+			return
+		}
+		go func() {
+			defer server.Close()
+			io.Copy(server, client)
+		}()
+		r := bufio.NewReader(server)
+		for line, err := r.ReadString('\n'); err == nil; line, err = r.ReadString('\n') {
+			if strings.HasPrefix(line, "VERSION ") {
+				line = response + "\r\n"
+			}
+			io.WriteString(client, line)
+		}
+	})
+}
+
+func TestOldServerIsRefused(t *testing.T) {
+	users := filepath.Join(t.TempDir(), "users")
+	harness.WriteAccounts(t, users, "ann", "s3cret")
+	for login, flags := range map[string][]string{"": nil, "ann:s3cret@": {"-auth-file", users}} {
+		addr := servertest.Start(t, flags...).Addr()
+		enqueue := func(response string) error {
+			_, err := connect(t, login+reportVersion(t, addr, response)+patient).Enqueue(t.Context(), Message{Queue: "q"})
+			return err
+		}
+
+		for response, release := range map[string]string{"VERSION 1.8.0+0123456789ab": "1.8", "VERSION 1.0.3": "1.0"} {
+			want := "the server runs qserver " + release +
+				", but this package needs 1.9 or later: upgrade the server first, as docs/upgrading.md describes"
+			err := enqueue(response)
+			if !errors.Is(err, ErrRefused) || errors.Is(err, ErrUnknownOutcome) || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s%s: got %v, want a certain refusal with %q", login, response, err, want)
+			}
+		}
+		wantCounts(t, connect(t, login+addr+patient), "q", Counts{})
+
+		for _, response := range []string{
+			"VERSION 1.9.0", "VERSION 1.10.0", "VERSION 2.0.0", "VERSION devel", "ERROR", "SERVER_ERROR busy", "a proxy",
+		} {
+			if err := enqueue(response); err != nil {
+				t.Errorf("%s%s: %v", login, response, err)
+			}
+		}
+	}
 }
 
 func TestPasswordIsNotEnqueuedOnAServerWithoutUsers(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-// oldServer forwards to target, but misspells the options that 1.1 lacks.
+// oldServer forwards to target, but misspells some options, so that the server does not know them.
 func oldServer(t *testing.T, target string) string {
 	misspell := strings.NewReplacer("position=", "unknown=", ",ack,", ",unknown,",
 		"callback=", "unknown=", "join=", "unknown=", ",running", ",unknown")

@@ -115,6 +115,7 @@ test('a refused job is not resent after a later one was stored', async (t) => {
   const responses = ['NS', 'HD c1', 'SERVER_ERROR no leader', 'HD c2', 'HD c3'];
   const server = net.createServer((socket) => createInterface({ input: socket }).on('error', () => {}).on('line', (line) => {
     if (line.startsWith('stats ')) socket.write('END\r\n');
+    if (line === 'version') socket.write('VERSION 2.0.0\r\n');
     if (line.startsWith('ms ')) socket.write(`${responses.shift()}\r\n`);
   }));
   await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve));

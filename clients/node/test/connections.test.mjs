@@ -6,19 +6,28 @@ import { once } from 'node:events';
 import net from 'node:net';
 import { createInterface } from 'node:readline';
 import test from 'node:test';
-import { Client } from 'qserver';
+import { Client, RefusedError } from 'qserver';
 import { resolveToLoopbacks, startServer } from './server.mjs';
 
 const { address } = await startServer();
 const patient = { timeout: 60_000 };
 
-/** Starts a server that completes handshakes, and passes each meta command to respond. */
-async function fakeServer(t, respond) {
+/** Starts a server that completes handshakes, and passes each meta command to respond. It demands login, if given. */
+async function fakeServer(t, respond, { version = 'VERSION 2.0.0', login } = {}) {
   const sockets = [];
   const server = net.createServer((socket) => {
     sockets.push(socket);
+    let admitted = !login;
+    const answer = (line) => {
+      if (line.startsWith('set login ')) return undefined;
+      admitted ||= line === login;
+      if (!admitted) return 'CLIENT_ERROR unauthenticated';
+      if (line === login) return 'STORED';
+      if (line === 'version') return version;
+      return line.startsWith('stats') ? 'END' : /^m. /.test(line) && respond(line);
+    };
     createInterface({ input: socket }).on('error', () => {}).on('line', async (line) => {
-      const response = line.startsWith('stats') ? 'END' : /^m. /.test(line) && await respond(line);
+      const response = await answer(line);
       if (response) socket.write(`${response}\r\n`);
     });
   });
@@ -26,6 +35,26 @@ async function fakeServer(t, respond) {
   t.after(() => server.close() && hangUp());
   await once(server.listen(0, '127.0.0.1'), 'listening');
   return { address: `127.0.0.1:${server.address().port}`, server, sockets, hangUp };
+}
+
+for (const [user, login] of [['', undefined], ['ann:s3cret@', 'ann s3cret']]) {
+  test(`only a server older than 1.9 is refused, ${login ? 'with' : 'without'} a login`, patient, async (t) => {
+    let enqueues = 0;
+    const enqueue = async (version) => {
+      const server = await fakeServer(t, () => ++enqueues && 'HD c7', { version, login });
+      return new Client(`${user}${server.address}?timeout=60`).enqueue('q', 'x');
+    };
+
+    for (const [version, release] of [['VERSION 1.8.0+0123456789ab', '1.8'], ['VERSION 1.0.3', '1.0']]) {
+      await assert.rejects(enqueue(version), new RefusedError(`the server runs qserver ${release}, but this package needs 1.9 or later: `
+        + 'upgrade the server first, as docs/upgrading.md describes'));
+    }
+    assert.equal(enqueues, 0);
+
+    for (const version of ['VERSION 1.9.0', 'VERSION 1.10.0', 'VERSION 2.0.0', 'VERSION devel', 'ERROR', 'SERVER_ERROR busy', 'a proxy']) {
+      assert.equal(await enqueue(version), 7, version);
+    }
+  });
 }
 
 test('a script exits after it has enqueued to the second address of a name', () => {

@@ -25,6 +25,7 @@ async function fakeNode(t, stats) {
   const respond = (line) => {
     if (line === 'stats') return ++node.asked && node.stats;
     if (line === 'stats qserver') return 'END';
+    if (line === 'version') return 'VERSION 2.0.0';
     if (line.startsWith('ms ')) return undefined;
     if (line.startsWith('md ')) return 'HD';
     if (line.startsWith('mg ')) return line.includes('info') ? 'VA 13\r\n{"receipt":7}' : 'VA 0 c7\r\n';
