@@ -145,6 +145,10 @@ func testActiveJobRoundTrip(t *testing.T, _ string, r rails) {
 				return fmt.Errorf("the handshake is %q, %v", line, err)
 			}
 			io.WriteString(nc, "END\r\n")
+			if line, err := in.ReadString('\n'); line != "version\r\n" {
+				return fmt.Errorf("the handshake continues with %q, %v", line, err)
+			}
+			io.WriteString(nc, "VERSION 2.0.0\r\n")
 			for i := range n {
 				line, err := in.ReadString('\n')
 				if err != nil {

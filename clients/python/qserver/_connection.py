@@ -2,6 +2,7 @@
 
 import io
 import math
+import re
 import socket
 import ssl
 import time
@@ -30,7 +31,7 @@ def checked(reply: Reply | Error) -> Reply:
 
 
 class NoAnswer(TimeoutError):
-    """A new connection timed out before the server's first reply, or before it told its role."""
+    """A new connection timed out before the server's first reply, or before it told its version or role."""
 
 
 class Role(NamedTuple):
@@ -68,21 +69,36 @@ class Connection:
                 [reply] = self.exchange([b"set login 0 0 %d\r\n%b\r\n" % (len(login), login)], timeout)
             checked(reply)
 
+    def check_version(self, timeout: float) -> None:
+        """Refuses a server older than 1.9. Any other reply passes, because a proxy may give its own."""
+        with self._asking(b"version\r\n", timeout):
+            if old := re.match(rb"VERSION (1\.[0-8])\.", self._read_line()):
+                raise Refused(
+                    f"the server runs qserver {old[1].decode()}, but this package needs 1.9 or later: "
+                    "upgrade the server first, as docs/upgrading.md describes"
+                )
+
     def ask_role(self, timeout: float) -> None:
-        """Sets role. Call it right after the login: a follower that has relayed a command also relays stats."""
+        """Sets role. Call it before any queue command: a follower that has relayed a command also relays stats."""
         stats: dict[bytes, bytes] = {}
-        with self._closed_on_failure():
-            try:
-                self.stream.timeout = timeout
-                self._write([b"stats\r\n"])
-                while (line := self._read_line()).startswith(b"STAT "):  # an error ends the reply too
-                    name, _, value = line.removeprefix(b"STAT ").partition(b" ")
-                    stats[name] = value
-            except TimeoutError as error:
-                raise NoAnswer(str(error)) from error
+        with self._asking(b"stats\r\n", timeout):
+            while (line := self._read_line()).startswith(b"STAT "):  # an error ends the reply too
+                name, _, value = line.removeprefix(b"STAT ").partition(b" ")
+                stats[name] = value
 
         if role := stats.get(b"cluster_role"):
             self.role = Role(role == b"leader", stats.get(b"cluster_leader"), time.monotonic())
+
+    @contextmanager
+    def _asking(self, command: bytes, timeout: float) -> Iterator[None]:
+        """Sends a command of the handshake, whose reply the block reads."""
+        with self._closed_on_failure():
+            try:
+                self.stream.timeout = timeout
+                self._write([command])
+                yield
+            except TimeoutError as error:
+                raise NoAnswer(str(error)) from error
 
     @contextmanager
     def _closed_on_failure(self) -> Iterator[None]:

@@ -289,6 +289,7 @@ class Pool:
                     self.url, server, min(limits.connect_timeout, longest), min(limits.timeout, longest),
                 )
                 connection.log_in(self.url, limits.timeout + _REFUSAL_DELAY)
+            connection.check_version(min(limits.timeout, longest))
             if self._servers.may_have_others(server):
                 connection.ask_role(min(limits.timeout, longest))
         except (OSError, Error) as error:

@@ -70,6 +70,7 @@ class Search:
         with suppress(*_FAILURES), self._refusals.guard(server):
             connection = Connection(self._url, server, step, step)
             connection.log_in(self._url, step)
+            connection.check_version(step)
             connection.ask_role(step)
             return connection
         return None

@@ -28,8 +28,8 @@ A = Server(0, socket.AF_INET, ("127.0.0.1", 1))
 class Node(Proxy):
     """Forwards to the suite's server, but answers stats itself.
 
-    The role None omits the cluster, "error" refuses stats, and "silent" ignores it. The state "frozen" discards other
-    commands, and "lossy" hangs up on them.
+    The role None omits the cluster, "error" refuses stats, and "silent" ignores it. The state "frozen" discards the
+    commands that follow the handshake, and "lossy" hangs up on them.
     """
 
     def __init__(self, role: str | None) -> None:
@@ -38,13 +38,16 @@ class Node(Proxy):
         super().__init__(SERVER)
 
     def _copy(self, source: socket.socket, sink: socket.socket) -> None:
-        from_client = source in self.sockets[::2]
+        from_client, told_version = source in self.sockets[::2], False
         with suppress(OSError):
             while (data := source.recv(1 << 16)) and self.state != "down":
                 is_command = from_client and not data.startswith(b"stats")
                 if data == b"stats\r\n":
                     self.probes += 1
                     source.sendall(self._stats().encode())
+                elif data == commands.PING and not told_version:
+                    told_version = True
+                    sink.sendall(data)
                 elif self.state == "up" or not is_command:
                     self.commands += is_command
                     sink.sendall(data)

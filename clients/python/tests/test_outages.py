@@ -1,5 +1,7 @@
 """Servers that fail. A call that waits when it should not takes two minutes, so that a loaded machine makes no difference."""
+import itertools
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -16,7 +18,7 @@ from qserver._consumer import Consumer
 from qserver._pool import Pool
 
 from .network import Port, Proxy, Silent
-from .server import Server
+from .server import Server, binary, environment
 from .support import SERVER, Case
 
 PATIENT = "?timeout=120&retry=120"
@@ -63,6 +65,27 @@ class Client(Base):
         addresses = {"queue.test.": socket.getaddrinfo(*server.address.split(":"), 0, socket.SOCK_STREAM)}
         with mock.patch("socket.getaddrinfo", lambda host, *_: addresses[host]):
             self.assertTrue(self.connect(f"qservers://queue.test.:1?retry=0&timeout=120&ca={cert}").enqueue(self.queue, ""))
+
+    def test_server_older_than_1_9_is_refused(self) -> None:
+        token = subprocess.check_output([binary(), "passwd", "-token", self.dir / "users", "ann"], text=True, env=environment()).strip()
+        servers = {"": SERVER, f"ann:{token}@": self.enterContext(closing(Server("-auth-file", self.dir / "users")))}
+        replies = b"VERSION 1.8.0", b"VERSION 1.9.0", b"VERSION 1.10.0", b"VERSION 2.0.0", b"VERSION devel", b"ERROR", b"a proxy"
+        for login, reply in itertools.product(servers, replies):
+            with self.subTest(reply, login=bool(login)), Proxy(servers[login]) as proxy:
+                proxy.rewrite = lambda data: re.sub(rb"^VERSION \S+", reply, data)
+                client = self.connect(f"qserver://{login}{proxy.address}{PATIENT}")
+                if reply != b"VERSION 1.8.0":
+                    self.assertTrue(client.enqueue(self.queue, ""))
+                    continue
+
+                with self.assertRaises(qserver.Refused) as caught:
+                    client.enqueue(self.queue, "")
+                self.assertEqual(
+                    str(caught.exception),
+                    "the server runs qserver 1.8, but this package needs 1.9 or later: "
+                    "upgrade the server first, as docs/upgrading.md describes",
+                )
+                self.assertNotIn(self.queue.encode(), b"".join(proxy.forwarded))
 
     def test_error_tells_whether_an_enqueue_was_sent(self) -> None:
         refusing = self.enterContext(Port()).address

@@ -35,8 +35,7 @@ class ClientTest < Minitest::Test
     server = Thread.new do
       ["NS\r\n", "HD c1\r\nHD c2\r\n"].each do |responses|
         socket = listener.accept
-        socket.gets
-        socket.write("END\r\n")
+        ["END\r\n", "VERSION 2.0.0\r\n"].each { |response| socket.write(response) if socket.gets }
         socket.gets("last\r\n")
         socket.write(responses)
         socket.close

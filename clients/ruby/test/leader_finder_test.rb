@@ -82,6 +82,7 @@ class LeaderFinderTest < Minitest::Test
 
       ["STAT cluster_role #{node.role}", *("STAT cluster_leader #{@leader_name}" if @leader_name), "END"].join("\r\n")
     when "stats qserver" then "END"
+    when "version" then "VERSION 2.0.0"
     when %r{\Amg \S+/info} then "VA 13\r\n{\"receipt\":7}"
     when %r{\Amg \S+/t=} then "VA 3 c7 f0\r\njob"
     else line.include?("/id=") ? "HD" : "HD c1"

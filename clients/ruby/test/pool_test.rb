@@ -24,16 +24,19 @@ class PoolTest < Minitest::Test
   def promptly(&block) = Timeout.timeout(60, &block)
 
   # Starts a server that replies to a command with the block's result, or closes the connection on nil.
-  def fake(delay: 0, &reply)
+  def fake(delay: 0, version: "VERSION 2.0.0", login: false, &reply)
     silent.tap do
       listener = @sockets.last
-      background { loop { listener.accept.then { |socket| background { converse(socket, delay, &reply) } } } }
+      background { loop { listener.accept.then { |socket| background { converse(socket, delay, version, login, &reply) } } } }
     end
   end
 
-  def converse(socket, delay)
-    socket.write("END\r\n") if socket.gets && sleep(delay)
+  def converse(socket, delay, version, login)
+    socket.write(login ? "CLIENT_ERROR unauthenticated\r\n" : "END\r\n") if socket.gets && sleep(delay)
+    socket.write("STORED\r\n") if login && socket.gets("ann s3cret\r\n")
     while (line = socket.gets)
+      next socket.write("#{version}\r\n") if line == "version\r\n"
+
       socket.gets if line.start_with?("ms ")
       socket.write("#{yield(line) || break}\r\n")
     end
@@ -55,6 +58,24 @@ class PoolTest < Minitest::Test
     names
   ensure
     Addrinfo.define_singleton_method(:getaddrinfo, GETADDRINFO)
+  end
+
+  def test_server_older_than_1_9_is_refused
+    [false, true].each do |login|
+      commands = []
+      enqueue = lambda do |version|
+        server = fake(version: version, login: login) { |line| (commands << line) && "HD c7" }
+        promptly { connect(server, user: "ann", password: "s3cret", retry: 600).enqueue(queue, "job") }
+      end
+
+      assert_equal "the server runs qserver 1.8, but this package needs 1.9 or later: " \
+                   "upgrade the server first, as docs/upgrading.md describes",
+                   assert_raises(Qserver::RefusedError) { enqueue.call("VERSION 1.8.0") }.message
+      assert_empty commands
+      ["VERSION 1.9.0", "VERSION 1.10.0", "VERSION 2.0.0", "VERSION devel", "ERROR", "a proxy"].each do |version|
+        assert_equal 7, enqueue.call(version), version
+      end
+    end
   end
 
   def test_name_with_a_slave_and_a_slow_master

@@ -305,7 +305,7 @@ class WorkerTest < Minitest::Test
       acks = 0
       thread = Thread.new do
         while (socket = server.accept)
-          socket.write("END\r\n") if socket.gets
+          ["END\r\n", "VERSION 2.0.0\r\n"].each { |greeting| socket.write(greeting) if socket.gets }
           next socket.close unless socket.gets&.start_with?("md ")
 
           2.times { socket.gets }
@@ -349,7 +349,7 @@ class WorkerTest < Minitest::Test
         (socket = server.accept).setsockopt(:TCP, :NODELAY, true)
         socket.each_line do |line|
           worker.stop if line.include?("/t=") && (times << Qserver::Backoff.now).size == 11
-          socket.write({ "st" => "END\r\n", "ms" => "HD\r\n", "mg" => "EN\r\n" }[line[/\A(st|ms|mg)(ats)? /, 1]])
+          socket.write({ "stats" => "END\r\n", "version" => "VERSION 2.0.0\r\n", "ms" => "HD\r\n", "mg" => "EN\r\n" }[line.split.first])
         end
       end
     end

@@ -114,7 +114,16 @@ module Qserver
       values
     end
 
-    # It must precede other commands, because a follower relays even stats once it has relayed one.
+    # Refuses a server older than 1.9. Any other response passes, because a proxy may give its own.
+    def check_version
+      write("version\r\n")
+      old = read_line[/\AVERSION (1\.[0-8])\./, 1] or return
+
+      raise RefusedError, "the server runs qserver #{old}, but this package needs 1.9 or later: " \
+                          "upgrade the server first, as docs/upgrading.md describes"
+    end
+
+    # It must precede queue commands, because a follower relays even stats once it has relayed one.
     def ask_role
       @role, @leader_name = stats.values_at("cluster_role", "cluster_leader")
       @asked_at = Backoff.now

@@ -12,7 +12,7 @@ module Qserver
   class Pool
     SIZE = 64
     CHECK_TIMEOUT = 0.5 # seconds for each step of a question about a late response
-    CHECK_STEPS = 6 # lookup, connect, TLS, the check for qserver, login and stats
+    CHECK_STEPS = 7 # lookup, connect, TLS, the check for qserver, login, version and stats
     CLOSED = [EOFError, Errno::ECONNRESET, Errno::EPIPE].freeze
     UNTRUSTED =
       /\ASSL_.*(certificate verify failed|alert .*certificate|unknown ca)|does not match the server certificate/
@@ -215,7 +215,7 @@ module Qserver
 
     def stays?(connection) = !connection.role.nil? || @servers.current.nil? || @servers.current == connection.server
 
-    # Connects, logs in and asks for the server's role. A timeout of nil is that of the URL.
+    # Connects, logs in and asks for the server's version and role. A timeout of nil is that of the URL.
     def handshake(connection, short_timeout, login_timeout)
       connection.short_timeout = short_timeout
       connection.connect
@@ -227,6 +227,7 @@ module Qserver
       log_in(connection, line) unless line == "END" # a server without users would enqueue the password
 
       connection.short_timeout = short_timeout
+      connection.check_version
       connection.ask_role if !connection.unix? && @servers.several?(connection.server)
       connection.short_timeout = nil
     end
