@@ -334,23 +334,6 @@ func TestVerifyIsBounded(t *testing.T) {
 	wg.Wait()
 }
 
-func BenchmarkRemembered(b *testing.B) {
-	path := filepath.Join(b.TempDir(), "users")
-	writeAccounts(b, path, "ann", "secret")
-	a, err := Open(path)
-	if err != nil {
-		b.Fatal(err)
-	}
-	if !(passwords{a}).Verify(b.Context(), "ann", "secret") {
-		b.Fatal("refused")
-	}
-	for b.Loop() {
-		if !(passwords{a}).Remembers("ann", "secret") {
-			b.Fatal("refused")
-		}
-	}
-}
-
 // A login that was verified while this one waited, for its turn or for a core, is not hashed again.
 func TestWaitingLoginIsNotHashedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

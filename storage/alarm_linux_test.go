@@ -26,12 +26,3 @@ func TestAlarmWakesThePoller(t *testing.T) {
 		t.Error("a closed alarm opened a descriptor")
 	}
 }
-
-// BenchmarkGatherSleep shows how long a wait of 100 µs takes in an idle process. Without the alarm it takes over a millisecond.
-func BenchmarkGatherSleep(b *testing.B) {
-	var g gatherer
-	defer g.alarm.close()
-	for b.Loop() {
-		g.sleep(100 * time.Microsecond)
-	}
-}

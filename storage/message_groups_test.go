@@ -240,28 +240,3 @@ func TestMessageByIDAmongManyGroups(t *testing.T) {
 		t.Errorf("in one group, found %d messages among %d", len(all), searched)
 	}
 }
-
-// BenchmarkLookAtGroups times an operator's reads of a million groups of one message, and one group of a million.
-func BenchmarkLookAtGroups(b *testing.B) {
-	s := open(b, b.TempDir(), storage.Options{Sync: storage.SyncNever, SegmentBytes: 64 << 20})
-	fillGroups(b, s, "g%d", 1_000_000, 1)
-	last := fillGroups(b, s, "flood", 1, 1_000_000)
-	s.Message(q, 1, 0) // brings the tree up
-	for name, look := range map[string]func() bool{
-		"groups": func() bool { groups, _, _ := s.MessageGroups(q, 20); return groups[0].Name == "flood" },
-		"list": func() bool {
-			page, _ := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{GroupName: "g7"}, "", 20)
-			return len(page.Messages) == 1
-		},
-		"missing ID":  func() bool { _, err := s.Message(q, last+1, 0); return errors.Is(err, storage.ErrNotFound) },
-		"ID in group": func() bool { _, err := s.MessageInGroup(q, "flood", last, 0); return err == nil },
-	} {
-		b.Run(name, func(b *testing.B) {
-			for b.Loop() {
-				if !look() {
-					b.Fatal("wrong result")
-				}
-			}
-		})
-	}
-}

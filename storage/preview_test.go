@@ -200,34 +200,6 @@ func TestScanStopsWithItsContext(t *testing.T) {
 	}
 }
 
-// BenchmarkPreviewMillion compares a preview with the delete of the same million jobs, which all match a search.
-func BenchmarkPreviewMillion(b *testing.B) {
-	const jobs = 1_000_000
-	f := storage.MessageFilter{AndDelayed: true, Search: "xxxx"}
-	s := openBench(b, storage.Options{Sync: storage.SyncNever})
-	for b.Loop() {
-		for range jobs / 1000 {
-			putMany(b, s, "q", 1000, 4)
-		}
-		noErrors(b, s.Checkpoint(b.Context()))
-
-		reportHeapGrowth(b, "preview", func() {
-			p, err := s.PreviewMessages(b.Context(), q, storage.Ready, f, storage.PreviewOptions{Select: true, Classes: true, Samples: 5})
-			if err != nil || p.Count != jobs {
-				b.Fatalf("counted %d, %v, want %d", p.Count, err, jobs)
-			}
-		})
-		reportHeapGrowth(b, "delete", func() {
-			a, err := s.StartAction(b.Context(), storage.ActionRequest{Queue: "q", Do: storage.Delete, Filter: f, Expect: jobs})
-			noErrors(b, err)
-			for !a.Ended {
-				time.Sleep(10 * time.Millisecond)
-				a, _ = s.ActionByID(a.ID)
-			}
-		})
-	}
-}
-
 // reportHeapGrowth reports how long do takes, and by how much the live heap grows at most meanwhile.
 func reportHeapGrowth(b *testing.B, name string, do func()) {
 	liveHeap := func() uint64 {

@@ -209,42 +209,6 @@ func TestAgeBehindUrgentMessages(t *testing.T) {
 	})
 }
 
-// BenchmarkEachQueue lists 100,000 queues; the time for an op is for all of them.
-func BenchmarkEachQueue(b *testing.B) {
-	s := openBench(b, storage.Options{Sync: storage.SyncNever, Memory: 512 << 20})
-	c := s.NewSession()
-	defer c.Close()
-	const queues = 100_000
-	for i := range queues {
-		name := fmt.Appendf(nil, "queue-%06d", i)
-		for range 2 {
-			if _, err := c.Enqueue(name, storage.PutRequest{Body: []byte("x")}); err != nil {
-				b.Fatal(err)
-			}
-		}
-		if i%1000 == 0 {
-			if err := c.Commit(); err != nil {
-				b.Fatal(err)
-			}
-		}
-		if _, ok, err := c.Reserve(name, storage.ReserveOptions{Lease: time.Hour}); !ok || err != nil {
-			b.Fatalf("Reserve(%s): got %v, %v, want a message", name, ok, err)
-		}
-		if i%1000 == 0 {
-			c.Close()
-			c = s.NewSession()
-		}
-	}
-	b.ReportAllocs()
-	for b.Loop() {
-		n := 0
-		s.EachQueue("", func(q *storage.QueueStats) bool { n += int(q.Reserved); return true })
-		if n != queues {
-			b.Fatalf("%d of %d queues", n, queues)
-		}
-	}
-}
-
 // EachQueue allocates nothing for a queue: it serves scrapes and lists of very many.
 func TestEachQueueAllocates(t *testing.T) {
 	const queues = 5000

@@ -96,24 +96,3 @@ func TestWorkers(t *testing.T) {
 		compare("an hour later", []storage.Worker{wantHolds, wantWaits}, wantGone[:1])
 	})
 }
-
-// BenchmarkWorkers lists 20,000 connections that hold a message each.
-func BenchmarkWorkers(b *testing.B) {
-	s := openBench(b, storage.Options{Sync: storage.SyncNever, Memory: 512 << 20})
-	const n = 20_000
-	for range n {
-		c := s.NewSession()
-		if _, err := c.Enqueue(q, storage.PutRequest{Body: []byte("x")}); err != nil {
-			b.Fatal(err)
-		}
-		if _, ok, err := c.Reserve(q, storage.ReserveOptions{}); !ok || err != nil {
-			b.Fatalf("Reserve: got %v, %v, want a message", ok, err)
-		}
-	}
-	b.ReportAllocs()
-	for b.Loop() {
-		if workers, _ := s.Workers(); len(workers) != n {
-			b.Fatalf("%d of %d workers", len(workers), n)
-		}
-	}
-}

@@ -89,13 +89,3 @@ func TestBodyPiecesNeverMixTwoBodies(t *testing.T) {
 		}
 	}
 }
-
-func BenchmarkLargeBase64Body(b *testing.B) {
-	text := `{"body_base64":"` + strings.Repeat("YWJj", 1_000_000) + `","flags":2}`
-	b.SetBytes(int64(len(text)))
-	for b.Loop() {
-		if _, _, err := decodeInPieces(text, maxMessageJSON); err != nil {
-			b.Fatal(err)
-		}
-	}
-}

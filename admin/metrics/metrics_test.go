@@ -367,19 +367,6 @@ func TestSlowReaders(t *testing.T) {
 	}
 }
 
-func BenchmarkQueues(b *testing.B) {
-	st := &store{}
-	for i := range 10_000 {
-		st.queues = append(st.queues, storage.QueueStats{Name: fmt.Sprintf("shop.customer%d.mail", i), Ready: int64(i), Age: time.Duration(i) * time.Millisecond})
-	}
-	h := metrics.Handler(metrics.Options{Store: func() metrics.Source { return st }})
-	r := httptest.NewRequest("GET", "/metrics?queue=.*", nil)
-	b.ReportAllocs()
-	for b.Loop() {
-		h.ServeHTTP(discard{http.Header{}}, r)
-	}
-}
-
 // BenchmarkTargetScrapeSize compares a scrape of a thousand queues with and without compression.
 func BenchmarkTargetScrapeSize(b *testing.B) {
 	const rounds = 21
@@ -410,9 +397,3 @@ func BenchmarkTargetScrapeSize(b *testing.B) {
 		b.Error("want at most a tenth of the bytes with gzip")
 	}
 }
-
-type discard struct{ header http.Header }
-
-func (d discard) Header() http.Header         { return d.header }
-func (d discard) WriteHeader(int)             {}
-func (d discard) Write(b []byte) (int, error) { return io.Discard.Write(b) }

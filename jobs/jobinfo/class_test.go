@@ -36,23 +36,6 @@ func TestOrdinaryJSONIsNotParsed(t *testing.T) {
 	}
 }
 
-func BenchmarkSamples(b *testing.B) {
-	all := samples(b)
-	for _, name := range []string{"activejob-mailer", "laravel-mailable", "celery-task", "symfony-php"} {
-		body, class := []byte(all[name]), make([]byte, 0, maxName)
-		b.Run("class/"+name, func(b *testing.B) {
-			for b.Loop() {
-				AppendClass(class, body)
-			}
-		})
-		b.Run("describe/"+name, func(b *testing.B) {
-			for b.Loop() {
-				Describe(body)
-			}
-		})
-	}
-}
-
 func TestProducedBodiesHaveTheirClass(t *testing.T) {
 	for name, want := range map[string]string{
 		"celery-shadow": "shop.welcome", "symfony-signed": `App\Login`, "symfony-signed-retry": `App\Login`,

@@ -117,25 +117,6 @@ func TestSearchIgnoringCase(t *testing.T) {
 	}
 }
 
-func BenchmarkSearch(b *testing.B) {
-	for name, tt := range map[string]struct{ text, body string }{
-		"dates":       {"12", strings.Repeat("2025-12-12,12:12:00,ann\n", 2500)},
-		"json":        {"4712", `{"user":4711,"to":"dora@example.com","url":"https:\/\/example.com\/a","text":"Hello\nDora"}`},
-		"unicode":     {"4712", `{"user":4711,"to":"dora@example.com","name":"M\u00fcller","text":"Hello\nDora"}`},
-		"php":         {"4712", `a:2:{s:4:"user";i:4711;s:2:"to";s:16:"dora@example.com";}`},
-		"laravel":     {"4712", string(produced(b, "laravel-chain"))},
-		"celery":      {"4712", string(produced(b, "celery-login"))},
-		"overlapping": {strings.Repeat("a", 10_000), strings.Repeat("a", 60_000)},
-	} {
-		b.Run(name, func(b *testing.B) {
-			search := NewSearch(tt.text)
-			for b.Loop() {
-				search.Check([]byte(tt.body), 0)
-			}
-		})
-	}
-}
-
 func TestCeleryBinaryBodiesAreSearchedByValue(t *testing.T) {
 	for name, texts := range map[string][]string{"celery-pickle": {"dora@example.com", "19.99"}, "celery-msgpack": nil} {
 		body := produced(t, name)

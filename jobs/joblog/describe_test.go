@@ -35,24 +35,3 @@ func TestEntriesKeepShortValuesButNoSecrets(t *testing.T) {
 		}
 	}
 }
-
-func BenchmarkEntry(b *testing.B) {
-	run := func(name string, body []byte) {
-		b.Run(name, func(b *testing.B) {
-			var l line
-			for b.Loop() {
-				a := describe(&attempts.Ended{Queue: "mail", Body: body}, nil)
-				l = appendLine(l[:0], &a)
-			}
-		})
-	}
-	run("plain", []byte(`{"order":4711,"to":"ann@example.com","template":"welcome","locale":"en","url":"https://example.com/a"}`))
-	for _, name := range []string{"activejob-mailer", "laravel-mailable", "celery-task", "symfony-php",
-		"produced/activejob-mail", "produced/laravel-mail", "produced/celery-mail", "produced/symfony-mail"} {
-		body, err := os.ReadFile("../jobinfo/testdata/" + name + ".txt")
-		if err != nil {
-			b.Fatal(err)
-		}
-		run(name, body)
-	}
-}

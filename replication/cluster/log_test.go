@@ -560,25 +560,3 @@ func (f slowFile) Sync() error {
 	}
 	return f.File.Sync()
 }
-
-func BenchmarkStoreLogs(b *testing.B) {
-	l, err := openEntryLog(b.TempDir(), logOptions{fs: ulog.OS{}, keepBytes: 1 << 30, log: slog.New(slog.DiscardHandler), leads: func() bool { return true }})
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer l.close()
-	logs := []*raft.Log{{Term: 1, Data: testRun(make([]byte, 4<<10), 1)}}
-	b.ReportAllocs()
-	b.SetBytes(4 << 10)
-	for b.Loop() {
-		logs[0].Index++
-		if err := l.StoreLogs(logs); err != nil {
-			b.Fatal(err)
-		}
-		if i := logs[0].Index; i%1000 == 0 {
-			if err := l.DeleteRange(1, i-1); err != nil {
-				b.Fatal(err)
-			}
-		}
-	}
-}

@@ -194,13 +194,6 @@ func TestGroupOf(t *testing.T) {
 	}
 }
 
-func BenchmarkGroupOf(b *testing.B) {
-	text := []byte("Net::ReadTimeout: timeout after 30 s with #<TCPSocket:(closed)> for user 4711 in /srv/app/models/user.rb:17:in `save': id 9fceb02d0ae598e9")
-	for b.Loop() {
-		errorclass.Of(text)
-	}
-}
-
 // The clock is set back after a delayed message has come due: it is ready, and a kick does not double it.
 func TestKickAfterTheClockWasSetBack(t *testing.T) {
 	b := newBench(t)

@@ -159,15 +159,3 @@ func FuzzCommand(f *testing.F) {
 		}
 	})
 }
-
-func BenchmarkParseSet(b *testing.B) {
-	var c wire.Command
-	line := []byte("set queue 5 60 200 noreply")
-	b.ReportAllocs()
-	for b.Loop() {
-		c.Parse(line)
-		if c.ParseStore(wire.SetOptions, false, maxItem) != nil {
-			b.Fatal("refused")
-		}
-	}
-}

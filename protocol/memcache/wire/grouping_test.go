@@ -71,15 +71,3 @@ func FuzzJobOptions(f *testing.F) {
 		}
 	})
 }
-
-func BenchmarkKeyParse(b *testing.B) {
-	for _, text := range []string{"mail", "mail/pri=1/dedup=abcdef", "mail/group=tenant42/group_limit=3"} {
-		b.Run(strings.ReplaceAll(text, "/", ","), func(b *testing.B) {
-			var k wire.Key
-			raw := []byte(text)
-			for b.Loop() {
-				k.Parse(raw, wire.SetOptions, false)
-			}
-		})
-	}
-}
