@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -193,6 +194,26 @@ func TestOldServerIsRefused(t *testing.T) {
 				t.Errorf("%s%s: %v", login, response, err)
 			}
 		}
+	}
+}
+
+func TestRefusedConnectionAfterALostResponse(t *testing.T) {
+	for _, refusal := range []string{"END\r\nVERSION 1.8.0", "ERROR", "CLIENT_ERROR unauthenticated"} {
+		var connections atomic.Int32
+		c := connect(t, listen(t, func(c net.Conn) {
+			if connections.Add(1) > 1 {
+				io.WriteString(c, refusal+"\r\n")
+				io.Copy(io.Discard, c)
+				return
+			}
+			io.WriteString(c, "END\r\nVERSION 2.0.0\r\n")
+			io.CopyN(io.Discard, c, int64(len("stats qserver\r\nversion\r\nms")))
+			c.Close()
+		})+patient)
+
+		_, err := c.Enqueue(t.Context(), Message{Queue: "q"})
+		wantError(t, err, ErrRefused)
+		wantError(t, err, ErrUnknownOutcome)
 	}
 }
 

@@ -1,14 +1,14 @@
 // @ts-check
 'use strict';
 const { randomBytes } = require('node:crypto');
-const { BatchExistsError, NoBatchError, QserverError, UnavailableError, hadNoEffect } = require('./errors');
+const { BatchExistsError, NoBatchError, QserverError, RefusedError, UnavailableError, hadNoEffect } = require('./errors');
 const { Joins } = require('./joins');
 const { LeaderFinder } = require('./leader');
 const { refuseUnknown } = require('./options');
 const { Pool } = require('./pool');
 const protocol = require('./protocol');
 const { seconds } = require('./seconds');
-const { Session } = require('./session');
+const { Session, connectionRefusals } = require('./session');
 const { parseUrl } = require('./url');
 
 /** @import * as api from '../index' */
@@ -277,7 +277,7 @@ class Client {
           const response = await this.#session.moveAndSend(round, command);
           if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
         } catch (error) {
-          if (error instanceof UnavailableError) {
+          if (error instanceof UnavailableError || (error instanceof RefusedError && connectionRefusals.has(error))) {
             outage ??= error;
             return;
           }

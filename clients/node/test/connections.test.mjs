@@ -57,6 +57,27 @@ for (const [user, login] of [['', undefined], ['ann:s3cret@', 'ann s3cret']]) {
   });
 }
 
+for (const refusal of ['END\r\nVERSION 1.8.0', 'ERROR', 'CLIENT_ERROR unauthenticated']) {
+  test(`a refused connection leaves the outcome of an earlier send unknown: ${JSON.stringify(refusal)}`, patient, async (t) => {
+    const enqueue = async (method, body, failure) => {
+      let connections = 0;
+      const server = net.createServer((socket) => {
+        const replies = connections++ ? refusal.split('\r\n') : ['END', 'VERSION 2.0.0', failure];
+        socket.on('error', () => {}).on('data', () => (replies[0] ? socket.write(`${replies.shift()}\r\n`) : socket.destroy()));
+      });
+      await once(server.listen(0, '127.0.0.1'), 'listening');
+      const client = new Client(`127.0.0.1:${server.address().port}?timeout=60&retry=60`);
+      t.after(() => client.close().then(() => server.close()));
+      return client[method]('q', body);
+    };
+
+    for (const [method, body] of [['enqueue', 'x'], ['enqueueMany', ['x']]]) {
+      await assert.rejects(enqueue(method, body), /^UnavailableError: outcome unknown: .*(runs qserver 1.8|not qserver|password)/);
+      await assert.rejects(enqueue(method, body, 'SERVER_ERROR read-only'), RefusedError);
+    }
+  });
+}
+
 test('a script exits after it has enqueued to the second address of a name', () => {
   const program = `require('node:dns').lookup = ${resolveToLoopbacks};
     new (require('qserver').Client)(process.argv[1]).enqueue('script', 'x').then(console.log)`;

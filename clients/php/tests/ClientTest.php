@@ -233,6 +233,38 @@ final class ClientTest extends TestCase
         }
     }
 
+    /** @return iterable<array{string, string, bool}> */
+    public static function connectionRefusals(): iterable
+    {
+        foreach ([true, false] as $lost) {
+            yield ["END\r\nVERSION 1.8.0", 'RefusedException', $lost];
+            yield ['ERROR', 'RefusedException', $lost];
+            yield ['CLIENT_ERROR unauthenticated', 'AuthenticationException', $lost];
+        }
+    }
+
+    /** @dataProvider connectionRefusals */
+    public function testRefusedConnectionLeavesAnEarlierSendUnknown(string $refusal, string $class, bool $lost): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $program = $this->php('
+            try {
+                $client->enqueue("q", "x");
+            } catch (Qserver\Exception\QserverException $error) {
+                echo $error::class;
+            }
+        ', stream_socket_get_name($server, false) . '?timeout=60&retry=60');
+
+        $peer = stream_socket_accept($server, 60);
+        self::answer($peer, "stats qserver\r\nversion", "END\r\nVERSION 2.0.0");
+        self::assertStringStartsWith('ms q 1 ', fgets($peer));
+        $lost ? fclose($peer) : self::answer($peer, 'x', 'SERVER_ERROR read-only');
+
+        $next = stream_socket_accept($server, 60);
+        self::answer($next, "stats qserver\r\nversion", $refusal);
+        self::same($program->finish(), 'Qserver\\Exception\\' . ($lost ? 'OutcomeUnknownException' : $class));
+    }
+
     public function testReusedConnectionDoesNotAskForTheVersion(): void
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');

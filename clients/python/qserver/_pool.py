@@ -19,7 +19,7 @@ from ._refusals import Refusals
 from ._search import Search
 from ._servers import Server, Servers
 from ._slots import Slots
-from .errors import AuthenticationFailed, Error, OutcomeUnknown, Unavailable
+from .errors import AuthenticationFailed, Error, OutcomeUnknown, Refused, Unavailable
 from .url import URL, Address, format_address
 
 MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
@@ -72,11 +72,11 @@ def pauses() -> Iterator[float]:
 def refuses_login(error: Exception | str) -> bool:
     """Takes an error, or the reason for a job's failure.
 
-    Callers get a refused client certificate as an outage, so only the text tells.
+    Callers get a refused client certificate, and a refusal after a lost reply, as an outage, so only the text tells.
     """
     return (
         isinstance(error, AuthenticationFailed)
-        or str(error).startswith("AuthenticationFailed:")
+        or "AuthenticationFailed:" in str(error)
         or _BAD_CERTIFICATE in str(error)
     )
 
@@ -104,6 +104,7 @@ class Call:
         self.pending = list(range(len(commands)))
         self.connected = False  # it has had a connection, so a server may have received the commands
         self.interrupted = False  # a try has ended without telling whether a command was executed
+        self.repeated_by_caller = False  # see Pool.once
         self.borrowed: Connection | None = None  # see Pool.borrow
 
     def record(self, replies: Sequence[Reply | Error]) -> None:
@@ -115,6 +116,10 @@ class Call:
             self.pending = []
 
     def fail(self, error: Error) -> None:
+        """Takes the error of a new connection. Its refusal says nothing about the effect of an earlier try."""
+        may_have_run = self.interrupted and self.resend is not Resend.NOT_EXECUTED
+        if isinstance(error, Refused) and may_have_run and not self.repeated_by_caller:
+            error = OutcomeUnknown(f"a reply was lost, and a new connection got {type(error).__name__}: {error}")
         self.record([error] * len(self.pending))
 
 
@@ -146,9 +151,12 @@ class Pool:
     ) -> list[Reply | Error]:
         """Returns a reply or an error for each command, after at most one round through the servers.
 
+        It serves workers, which repeat commands themselves, and so need a refusal as it is, even after a lost reply.
         If the commands reserve jobs, lease is the one that they ask for.
         """
-        return self.run(Call(commands, wait, resend, self.limits._replace(pauses=()), lease))
+        call = Call(commands, wait, resend, self.limits._replace(pauses=()), lease)
+        call.repeated_by_caller = True
+        return self.run(call)
 
     def retrying(
         self, commands: Sequence[bytes], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,

@@ -97,6 +97,19 @@ class Client(Base):
             with self.subTest(url), self.assertRaisesRegex(qserver.OutcomeUnknown, message):
                 self.connect(f"{url}?retry=0&timeout=120").enqueue(self.queue, "")
 
+    def test_refused_connection_leaves_an_earlier_send_unknown(self) -> None:
+        for reason, pattern, refusal in (
+            ("runs qserver 1.8", rb"^VERSION \S+", b"VERSION 1.8.0"),
+            ("not qserver", rb"^END", b"ERROR"),
+            ("password", rb"^END", b"CLIENT_ERROR unauthenticated"),
+        ):
+            with self.subTest(reason), Proxy(SERVER, "lossy") as proxy:
+                proxy.rewrite = lambda data: re.sub(pattern, refusal, data) if proxy.accepted > 1 else data
+                client = self.connect(proxy.url + PATIENT)
+                self.assertRaisesRegex(qserver.OutcomeUnknown, reason, client.enqueue, self.queue, "")
+                self.assertRaisesRegex(qserver.Refused, reason, client.enqueue, self.queue, "")
+        self.wait_counts(ready=3)
+
     def test_cancel_passes_a_slave_but_is_not_repeated(self):
         master = self.proxy(delay=0.11)
         client = self.connect(f"{self.slave().address},{master.address}?retry=0")

@@ -78,6 +78,24 @@ class PoolTest < Minitest::Test
     end
   end
 
+  def test_refused_connection_leaves_an_earlier_send_unknown
+    refusals = { "END\r\nVERSION 1.8.0" => "qserver 1.8", "ERROR" => "not qserver", "CLIENT_ERROR unauthenticated" => "authenticat" }
+    failures = { nil => Qserver::UnavailableError, "SERVER_ERROR read-only" => Qserver::RefusedError }
+    refusals.to_a.product(failures.to_a, [0, 1]) do |(refusal, reason), (failure, type), earlier_calls|
+      producer = connect(silent, retry: 600)
+      listener = @sockets.last
+      replies = Array.new(earlier_calls, "HD c7") << failure
+      background do
+        first = listener.accept
+        background { converse(first, 0, "VERSION 2.0.0", false) { replies.shift } }
+        listener.accept.tap { |second| @sockets << second }.write("#{refusal}\r\n")
+      end
+
+      earlier_calls.times { producer.enqueue(queue, "job") }
+      assert_includes assert_raises(type) { promptly { producer.enqueue(queue, "job") } }.message, reason
+    end
+  end
+
   def test_name_with_a_slave_and_a_slow_master
     producer = connect("queue.test:1")
     servers = [fake(delay: 0.3) { "HD c7" }, fake { "SERVER_ERROR read-only" }]

@@ -96,6 +96,7 @@ final class Session
     public function pipeline(array $commands, array &$replies, float $wait = 0, bool $repeatable = true): void
     {
         $deadline = Clock::now() + $this->url->retry;
+        $earlierInterruptions = $this->interruptions;
         $pid = Host::pid();
         $connection = $this->idle[$pid] ?? null;
         unset($this->idle[$pid]);
@@ -120,15 +121,21 @@ final class Session
         $first = $this->cluster()?->leader ?? $this->last;
         $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $first, $this->refusals);
         $open = fn (Address $address, float $limit): Connection => $this->open($address, $limit, $slot);
-        foreach ($rounds->reach($open) as $address => $connection) {
-            $error = $this->greet($connection);
-            $sent = $sent || $error === null;
-            $unanswered = array_diff_key($commands, $replies);
-            $error ??= $this->attempt($connection, $unanswered, $replies, $wait, $repeatable);
-            if ($error === null) {
-                return;
+        try {
+            foreach ($rounds->reach($open) as $address => $connection) {
+                $error = $this->greet($connection);
+                $sent = $sent || $error === null;
+                $unanswered = array_diff_key($commands, $replies);
+                $error ??= $this->attempt($connection, $unanswered, $replies, $wait, $repeatable);
+                if ($error === null) {
+                    return;
+                }
+                $rounds->fail($address, $error);
             }
-            $rounds->fail($address, $error);
+        } catch (RefusedException $refusal) { // of a new connection, so it says nothing about an earlier attempt
+            throw $this->interruptions > $earlierInterruptions
+                ? new OutcomeUnknownException("{$refusal->getMessage()}; the outcome is unknown", 0, $refusal)
+                : $refusal;
         }
 
         $error = $rounds->error();

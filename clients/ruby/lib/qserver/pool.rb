@@ -80,7 +80,7 @@ module Qserver
 
       close # the other idle connections would fail too
       errors = CLOSED.include?(error.class) ? {} : { connection.server => error } # a restarted server works again
-      with_new(errors, backoff, sent: true, &block)
+      with_new(errors, backoff, sent: true, interrupted: interrupts?(error), &block)
     end
 
     def lend(connection)
@@ -93,15 +93,19 @@ module Qserver
     end
 
     # Yields new connections for as long as the block raises transient errors. errors has the servers that have failed
-    # in this call. sent tells whether a server may have received its commands.
-    def with_new(errors, backoff, sent:, &block)
+    # in this call. sent tells whether a server may have received its commands, and interrupted whether they may have
+    # taken effect, about which the refusal of a new connection says nothing.
+    def with_new(errors, backoff, sent:, interrupted: false, &block)
       earlier = nil
+      lent = false
       loop do
         @servers.round(errors, @leader_finder.leader) do |server, short_timeout|
           error = attempt(server, short_timeout) do |connection|
-            sent = true
+            sent = lent = true
             return lend(connection, &block)
           end
+          interrupted ||= lent && interrupts?(error)
+          lent = false
           next error if error.is_a?(Servers::Slow)
 
           give_up_if_due(earlier.merge(errors, { server => error }), backoff, sent) if earlier
@@ -113,7 +117,14 @@ module Qserver
         errors = {}
         backoff.pause
       end
+    rescue RefusedError => e
+      raise if lent || !interrupted
+
+      raise UnavailableError, "qserver is unavailable, outcome unknown (#{e.message})"
     end
+
+    # Reports whether a command that failed with this transient error may have taken effect.
+    def interrupts?(error) = !error.message.match?(/SERVER_ERROR (no leader|read-only)/)
 
     # Yields a new connection to the server, and returns the transient error. A refused login is one, because that
     # server may only have missed a change of password. A server that refuses a command has worked too.
