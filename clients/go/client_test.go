@@ -197,6 +197,43 @@ func TestOldServerIsRefused(t *testing.T) {
 	}
 }
 
+func TestWrongServerIsAFailedHost(t *testing.T) {
+	for refusal, want := range map[string]string{"END\r\nVERSION 1.8.0": "runs qserver 1.8", "ERROR": "not qserver"} {
+		t.Run(want, func(t *testing.T) {
+			var visits atomic.Int32
+			wrong := listen(t, func(c net.Conn) {
+				visits.Add(1)
+				io.WriteString(c, refusal+"\r\n")
+				io.Copy(io.Discard, c)
+			})
+			addr := servertest.Start(t).Addr()
+
+			// As in a restart, the good host loses a response, and is down until the call has tried the other.
+			for _, order := range []string{"%[1]s,%[2]s", "%[2]s,%[1]s"} {
+				var downUntil atomic.Int32
+				good := proxy(t, addr, func(string) bool { return visits.Load() >= downUntil.Load() })
+				c := connect(t, fmt.Sprintf(order, good, wrong)+patient)
+				put(t, c, Message{Queue: "q"})
+				downUntil.Store(visits.Load() + 2)
+				put(t, c, Message{Queue: "q"})
+			}
+
+			down := listen(t, func(net.Conn) {})
+			for hosts, kind := range map[string]error{
+				wrong: ErrRefused, wrong + "," + wrong: ErrRefused,
+				wrong + "," + down: ErrUnavailable, down + "," + wrong: ErrUnavailable,
+			} {
+				_, err := connect(t, hosts+"?timeout=60&retry=0").Enqueue(t.Context(), Message{Queue: "q"})
+				wantError(t, err, kind)
+				text := err.Error()
+				if errors.Is(err, ErrRefused) != (kind == ErrRefused) || !strings.Contains(text, wrong) || !strings.Contains(text, want) {
+					t.Errorf("%s: got %v, want only %v, with %s and %q", hosts, err, kind, wrong, want)
+				}
+			}
+		})
+	}
+}
+
 func TestRefusedConnectionAfterALostResponse(t *testing.T) {
 	for _, refusal := range []string{"END\r\nVERSION 1.8.0", "ERROR", "CLIENT_ERROR unauthenticated"} {
 		var connections atomic.Int32

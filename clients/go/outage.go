@@ -7,7 +7,7 @@ import "fmt"
 type outage struct {
 	report  func(error) // see Client.onOutage
 	begun   bool
-	refusal error // the first of a login or certificate
+	refusal error // the first error that locks the client out
 }
 
 // note records a server's error, and reports it if it is the first error or the first refusal.

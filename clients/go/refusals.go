@@ -11,18 +11,19 @@ import (
 // of them make the server throttle this machine's logins.
 const refusalMemory = 10 * time.Second
 
-// loginRefusal is one server's refusal of the login. It does not match ErrRefused, because that server may only have
-// missed a change of password, so the call goes on with the others.
-type loginRefusal struct {
-	err error // matches ErrAuth
+// hostRefusal ends a new connection to a server that refuses the login, is too old or is not qserver. It does not match
+// ErrRefused, because that server may only have missed a change of password or an upgrade, so the call goes on with the
+// others.
+type hostRefusal struct {
+	err error // matches ErrRefused
 }
 
-func (r loginRefusal) Error() string { return r.err.Error() }
+func (r hostRefusal) Error() string { return r.err.Error() }
 
-// asLoginRefusal wraps an error of a new connection in a loginRefusal if it matches ErrAuth.
-func asLoginRefusal(err error) error {
-	if errors.Is(err, ErrAuth) {
-		return loginRefusal{err}
+// asHostRefusal wraps an error of a new connection in a hostRefusal if it matches kind.
+func asHostRefusal(err, kind error) error {
+	if errors.Is(err, kind) {
+		return hostRefusal{err}
 	}
 	return err
 }

@@ -186,7 +186,8 @@ func (r *relayRun) setupError(err error) error {
 	switch {
 	case r.serverWorks:
 	case errors.Is(err, errWrongServer):
-		return fmt.Errorf("%w: it needs qserver 2.0 or later at %s; upgrade the server first", ErrRelaySetup, r.Client)
+		return fmt.Errorf("%w: it needs qserver 2.0 or later at %s; upgrade the server first, as docs/upgrading.md describes",
+			ErrRelaySetup, r.Client)
 	case errors.Is(err, ErrAuth):
 		return fmt.Errorf("%w: %s: %w", ErrRelaySetup, r.Client, err)
 	}

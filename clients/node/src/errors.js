@@ -20,7 +20,7 @@ class UnavailableError extends QserverError {}
 class ConnectError extends UnavailableError {
   /** Whether one side rejected the other's certificate. */
   untrusted = false;
-  /** @type {AuthenticationError | undefined} is set if this server has refused the login */
+  /** @type {RefusedError | undefined} is set if this server has refused the login, is too old or is not qserver */
   refusal;
   /** Whether something accepted the connection. */
   reached = false;

@@ -96,7 +96,8 @@ class Reserver {
    * @param {unknown} error
    */
   async #recover(error) {
-    const fatal = this.#accepted || error instanceof UnavailableError ? this.#retries.lockout(error) : error;
+    const starting = !this.#accepted;
+    const fatal = !starting || error instanceof UnavailableError ? this.#retries.lockout(error, { starting }) : error;
     if (!fatal) return this.#retries.pause(error);
 
     this.active = false;

@@ -53,11 +53,15 @@ class Retries {
 
   /**
    * Returns the error that ends the worker, if it lacks a permission, or every host refused its login or a certificate.
+   * A server that is too old or is not qserver ends it only at the start, when that points to a wrong setting.
    * @param {unknown} error
    */
-  lockout(error) {
+  lockout(error, { starting = false } = {}) {
     if (error instanceof AuthenticationError || error instanceof PermissionError) return error;
-    return this.#round.untrusted ? new AuthenticationError(this.#round.error?.message) : this.#round.lockout();
+    if (this.#round.untrusted) return new AuthenticationError(this.#round.error?.message);
+
+    const refusal = this.#round.lockout();
+    return starting || refusal instanceof AuthenticationError ? refusal : undefined;
   }
 
   /**

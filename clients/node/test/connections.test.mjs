@@ -46,8 +46,8 @@ for (const [user, login] of [['', undefined], ['ann:s3cret@', 'ann s3cret']]) {
     };
 
     for (const [version, release] of [['VERSION 1.8.0+0123456789ab', '1.8'], ['VERSION 1.0.3', '1.0']]) {
-      await assert.rejects(enqueue(version), new RefusedError(`the server runs qserver ${release}, but this package needs 1.9 or later: `
-        + 'upgrade the server first, as docs/upgrading.md describes'));
+      await assert.rejects(enqueue(version), new RegExp(`^RefusedError: 127.0.0.1:\\d+: the server runs qserver ${release}, `
+        + 'but this package needs 1.9 or later: upgrade the server first, as docs/upgrading.md describes$'));
     }
     assert.equal(enqueues, 0);
 
@@ -74,6 +74,38 @@ for (const refusal of ['END\r\nVERSION 1.8.0', 'ERROR', 'CLIENT_ERROR unauthenti
     for (const [method, body] of [['enqueue', 'x'], ['enqueueMany', ['x']]]) {
       await assert.rejects(enqueue(method, body), /^UnavailableError: outcome unknown: .*(runs qserver 1.8|not qserver|password)/);
       await assert.rejects(enqueue(method, body, 'SERVER_ERROR read-only'), RefusedError);
+    }
+  });
+}
+
+for (const [refusal, text] of [['END\r\nVERSION 1.8.0', 'runs qserver 1.8'], ['ERROR', 'not qserver']]) {
+  test(`a wrong server is a failed host: ${text}`, patient, async (t) => {
+    let visits = 0;
+    const server = net.createServer((socket) => {
+      visits++;
+      const replies = refusal.split('\r\n');
+      socket.on('error', () => {}).on('data', () => socket.write(`${replies.shift()}\r\n`));
+    });
+    t.after(() => server.close());
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    const wrong = `127.0.0.1:${server.address().port}`;
+
+    // As in a restart, the good host hangs up, and is down until the call has tried the other.
+    let downUntil = 0;
+    const good = await fakeServer(t, () => 'HD c7');
+    good.server.on('connection', (socket) => visits < downUntil && socket.destroy());
+    for (const hosts of [[good.address, wrong], [wrong, good.address]]) {
+      const client = new Client(`${hosts}?timeout=60&retry=60`);
+      assert.equal(await client.enqueue('q', 'x'), 7);
+      downUntil = visits + 2;
+      good.hangUp();
+      assert.equal(await client.enqueue('q', 'x'), 7);
+    }
+
+    downUntil = Infinity;
+    for (const hosts of [[wrong], [wrong, wrong], [wrong, good.address], [good.address, wrong]]) {
+      const kind = hosts.includes(good.address) ? 'UnavailableError: nothing was sent' : 'RefusedError';
+      await assert.rejects(new Client(`${hosts}?timeout=60&retry=0`).enqueue('q', 'x'), new RegExp(`^${kind}: .*${wrong}: [^;]*${text}`));
     }
   });
 }
