@@ -52,7 +52,7 @@ func (k *keyTest) editBody(version, dedup string, want error) {
 // A job comes due during its edit, whose request is then repeated with and without its dedup ID.
 func TestEditReplacesOnce(t *testing.T) {
 	for _, key := range []string{"", "a"} {
-		for _, delay := range []time.Duration{0, time.Second, time.Hour} {
+		for _, delay := range []time.Duration{0, time.Second, 5 * time.Minute} {
 			t.Run(fmt.Sprint(key, delay), func(t *testing.T) {
 				inEveryPlace(t, func(k *keyTest) {
 					version := k.version(k.setLater(key, "old", delay))
@@ -62,9 +62,9 @@ func TestEditReplacesOnce(t *testing.T) {
 					k.editBody(version, "press", nil)
 					k.editBody(version, "press", nil)
 					k.editBody(version, "", storage.ErrVersionChanged)
-					if delay == time.Hour {
+					if delay > time.Minute {
 						k.wantNoDelivery()
-						k.sleep(time.Hour)
+						k.sleep(delay)
 					}
 					k.wantJobs("edited")
 				})

@@ -76,9 +76,9 @@ func TestRetryInPlaceStartsAfresh(t *testing.T) {
 				k.try(first, nil)
 				k.failOnce()
 				k.ok(k.c.End(q, k.lease(), queue.Report{Cause: queue.CauseRequeued, Error: []byte("waiting")}))
-				k.retry(k.lease(), storage.PutRequest{Priority: priority, Delay: time.Hour}, "no")
+				k.retry(k.lease(), storage.PutRequest{Priority: priority, Delay: 5 * time.Minute}, "no")
 				k.settle()
-				k.sleep(time.Hour + time.Second)
+				k.sleep(5*time.Minute + time.Second)
 				if st, _ := k.s.Queue(q); st.Age != time.Second {
 					k.Errorf("got the age %v, want it to count from the due time", st.Age)
 				}

@@ -17,12 +17,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/datadir"
 )
 
-// TestExhaustion uses up a resource on all servers at once, and then restarts them or fails over. Workers must get every confirmed job,
+// TestExhaustionMatrix uses up a resource on all servers at once, and then restarts them or fails over. Workers must get every confirmed job,
 // after which everything must recover without an operator.
-func TestExhaustion(t *testing.T) {
+func TestExhaustionMatrix(t *testing.T) {
 	t.Parallel()
 	for _, resource := range []struct {
 		name           string
@@ -38,7 +39,7 @@ func TestExhaustion(t *testing.T) {
 		{name: "length", exhaust: exhaustQueueLength},
 	} {
 		for i, topology := range []string{"single", "pair", "cluster"} {
-			for _, event := range []struct {
+			for j, event := range []struct {
 				name string
 				do   func(*deployment)
 			}{{"nothing", func(*deployment) {}}, {"restart", (*deployment).restart}, {"failover", (*deployment).failOver}} {
@@ -46,6 +47,7 @@ func TestExhaustion(t *testing.T) {
 					continue
 				}
 				t.Run(resource.name+"/"+topology+"/"+event.name, func(t *testing.T) {
+					testmode.Divide(t, i != j) // CI exhausts each resource once in each topology, and once with each event
 					t.Parallel()
 					d := deploy(t, i+1, cmp.Or(resource.diskBytes, 512<<20), resource.wrapper, resource.flags...)
 					d.paced = resource.name == "disk" && event.name == "failover"

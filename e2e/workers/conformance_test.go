@@ -22,6 +22,8 @@ type scenario struct {
 
 	// network marks a fault that the language's worker handles by itself, whatever runs the job.
 	network bool
+	// client marks a fault that the language's client handles by itself, even under a framework's own worker.
+	client bool
 
 	repeatedBy string // names a further subject for which the row is a repetition
 	onlyInCI   string // names the one subject for which the row is no repetition
@@ -80,19 +82,19 @@ var scenarios = slices.Concat([]scenario{
 
 	{name: "restart", run: (*trial).serverRestart, only: runsTransport},
 	{name: "no leader", run: (*trial).noLeader, only: runsTransport, network: true},
-	{name: "silent node", run: (*trial).silentNode, only: runsTransport, network: true},
+	{name: "silent node", run: (*trial).silentNode, only: runsTransport, client: true},
 	{name: "cluster", run: (*trial).rollingRestartAndCrash, only: runsTransport, network: true},
-	{name: "broken TLS", run: (*trial).brokenTLS, only: runsTransport, network: true},
+	{name: "broken TLS", run: (*trial).brokenTLS, only: runsTransport, client: true},
 	{name: "wrong credentials", run: (*trial).wrongCredentials, only: func(s subject) bool {
 		return !s.framework || strings.HasPrefix(s.name, "laravel") && runsTransport(s)
 	}},
-	{name: "stale node", run: (*trial).staleNode, only: runsTransport, network: true},
+	{name: "stale node", run: (*trial).staleNode, only: runsTransport, client: true},
 	{name: "wrong server", run: (*trial).wrongServer, only: isLanguageClient},
 	{name: "no key options", run: (*trial).noKeyOptions, only: isLanguage},
 	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguageClient},
 
-	{name: "leader: found and followed", run: (*trial).followLeader, only: runsTransport, network: true},
-	{name: "leader: frozen", run: (*trial).frozenLeader, only: runsTransport, network: true},
+	{name: "leader: found and followed", run: (*trial).followLeader, only: runsTransport, client: true},
+	{name: "leader: frozen", run: (*trial).frozenLeader, only: runsTransport, client: true},
 	{name: "leader: slow", run: (*trial).slowLeader, only: isLanguageClient},
 	{name: "leader: nowhere to move", run: (*trial).nowhereToMove, only: isLanguageClient},
 	{name: "leader: single address", run: (*trial).singleAddress, only: isLanguageClient},
@@ -130,9 +132,6 @@ func TestConformanceMatrix(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		t.Run(s.name, func(t *testing.T) {
-			if testmode.Matrix() && !s.repeats() && !s.sharesWorker && s.framework {
-				t.Skip("not applicable: none of its scenarios is a repetition")
-			}
 			t.Parallel()
 			var encoder *jobEncoder
 			if s.framework {
@@ -160,7 +159,8 @@ func (row scenario) isRepetition(s subject) bool {
 	if row.onlyInCI != "" {
 		return s.name != row.onlyInCI
 	}
-	return row.matrixOnly || (s.repeats() && !row.basic) || (s.sharesWorker && row.network) || s.name == row.repeatedBy
+	sameNetworkCode := (row.network && s.sharesWorker) || (row.client && (s.sharesWorker || s.framework))
+	return row.matrixOnly || (s.repeats() && !row.basic) || sameNetworkCode || s.name == row.repeatedBy
 }
 
 func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {

@@ -2,7 +2,7 @@
 // runs one table of scenarios against every subject: a language's worker, or a framework on one environment.
 // TestAcrossReleases repeats some tests with the packages, and with the server, of [harness.PreviousRelease].
 // The tests need the build tag e2e.
-// Most scenarios in a second environment, and most network faults of a subject that shares its language's
+// Most scenarios in a second environment, and the network faults that a subject leaves to its language's client or
 // worker, are repetitions: they run only if QSERVER_TEST_MATRIX is set.
 //
 // The scenarios "limited group" and "cluster", and some tests of each framework, use [harness.Production] through a

@@ -125,7 +125,7 @@ func TestPythonMatrix(t *testing.T) {
 				t.Run(string(env)+"/"+suite, func(t *testing.T) {
 					repeatsStable := env.Repeats(harness.Stable) && runsOnStable(name, suite)
 					isBasic := slices.Contains(basicPythonSuites, suite)
-					testmode.Divide(t, repeatsStable && !isBasic)
+					testmode.Divide(t, (repeatsStable && !isBasic) || slices.Contains(rarePools, suite))
 					t.Parallel()
 					cmd := pythonCommand(t, env, "", "-m", "unittest", "tests.test_"+suite)
 					cmd.Dir = filepath.Join(clients, "python")
@@ -146,6 +146,9 @@ func runsOnStable(module, suite string) bool {
 }
 
 var celeryPools = []string{"pools.Prefork", "pools.Solo", "pools.Threads", "pools.Gevent"}
+
+// rarePools repeat the scenarios that CI runs with the other two pools.
+var rarePools = []string{"pools.Solo", "pools.Gevent"}
 
 // pythonSuites divides the slow modules into classes that run in parallel, or on only one environment.
 var pythonSuites = map[string]map[harness.Environment][]string{

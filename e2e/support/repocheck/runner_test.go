@@ -6,7 +6,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -112,31 +111,43 @@ func TestRunnerSelectsTests(t *testing.T) {
 	const smoke = `all -run \^\(TestKillSmoke\)\$ .* -short .* ./e2e/system`
 	const matrix = `integration -tags portable .*\n\S+ matrix integration -run `
 
-	for command, runs := range map[string][]string{
-		"scripts/test": {short, smoke},
-		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .* -p 1 ./e2e/dashboard ./e2e/install`,
-			`all .*/e2e/clients`},
-		"scripts/test release": {matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`,
+	// These run beside others, so their calls have no fixed place.
+	const raceCluster = `all -race .* -shuffle=on ./replication/cluster`
+	const workers, portableProtocol = ` -tags e2e .* -parallel 8 ./e2e/workers`, `integration -tags portable .*=1 ./protocol/memcache`
+	const otherE2E = ` -tags e2e .* -p 1 qserver/e2e/clients qserver/e2e/dashboard qserver/e2e/install`
+
+	for command, tt := range map[string]struct{ inOrder, beside []string }{
+		"scripts/test": {inOrder: []string{short, smoke}},
+		"scripts/test all": {
+			inOrder: []string{race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, "all" + otherE2E},
+			beside:  []string{raceCluster, "all" + workers},
+		},
+		"scripts/test release": {inOrder: []string{matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`,
 			`all .* 4 qserver/e2e/clients qserver/e2e/dashboard qserver/e2e/install qserver/e2e/system qserver/e2e/workers`,
 			`integration -race .* 3 qserver/storage qserver/admin`, `integration -run \^\(TestStream\)\$ -race .*`,
-			`integration .* ./e2e/install`},
-		"QSERVER_TEST_MATRIX=1 .ci/run": {shuffledShort, smoke, race,
-			`integration -run \^\(FuzzLog\|TestLarge\|TestModelMatrix\)\$ -shuffle=on -p 3 ./storage ./admin`, `integration -tags portable .*`,
-			`integration -run \^\(TestStream\)\$ -tags portable .*`, `integration .* ./e2e/system ./e2e/compat`,
-			`integration .* -p 1 ./e2e/dashboard ./e2e/install`, `integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
+			`integration .* ./e2e/install`}},
+		"QSERVER_TEST_MATRIX=1 .ci/run": {
+			inOrder: []string{shuffledShort, smoke, race,
+				`integration -run \^\(FuzzLog\|TestLarge\|TestModelMatrix\)\$ -shuffle=on -p 3 ./storage ./admin`,
+				`integration -tags portable .* ./bench`, `integration -run \^\(TestStream\)\$ -tags portable .*`,
+				`integration .* ./e2e/system ./e2e/compat`, "integration" + otherE2E},
+			beside: []string{raceCluster, portableProtocol, "integration" + workers},
+		},
 	} {
 		out, calls := runStubbed(t, command)
 		wantParts(t, out, " 0 failed, 0 skipped\nexit 0")
 
-		// The cluster's tests run beside the others, so their call has no fixed place.
-		beside := regexp.MustCompile(`(?m)^\S+ all -race .* -shuffle=on ./replication/cluster\n`)
-		if beside.MatchString(calls) != slices.Contains(runs, race) {
-			t.Errorf("%s ran:\n%s\nwant the cluster's tests in the step race, and only there", command, calls)
+		rest := strings.ReplaceAll("\n"+calls, "\ninstall\n", "\n")[1:]
+		for _, run := range tt.beside {
+			call := regexp.MustCompile(`(?m)^\S+ ` + run + "\n")
+			if len(call.FindAllString(rest, -1)) != 1 {
+				t.Errorf("%s ran:\n%s\nwant once: %s", command, calls, run)
+			}
+			rest = call.ReplaceAllString(rest, "")
 		}
-		calls = beside.ReplaceAllString(calls, "")
 
-		want := `^\S+ ` + strings.Join(runs, "\n\\S+ ") + "\n$"
-		if !regexp.MustCompile(want).MatchString(strings.ReplaceAll("\n"+calls, "\ninstall\n", "\n")[1:]) {
+		want := `^\S+ ` + strings.Join(tt.inOrder, "\n\\S+ ") + "\n$"
+		if !regexp.MustCompile(want).MatchString(rest) {
 			t.Errorf("%s ran:\n%s\nwant:\n%s", command, calls, want)
 		}
 	}
@@ -214,7 +225,7 @@ func TestRunnerVerdicts(t *testing.T) {
 		{"scripts/test sweep", skip("unavailable: no seccomp"), "FAIL  the sweep did not run", "exit 1"},
 		{"rm e2e/system/*; scripts/test smoke", "", "FAIL  the step smoke selects no test", fails},
 		{"echo 'kill -9 $PPID' >>scripts/lint/run; scripts/test lint", "", "FAIL  the step lint ended without a result", fails},
-		{".ci/run", events("fail"), "time  e2e: ", " 11 failed, 0 skipped\nexit 1"},
+		{".ci/run", events("fail"), "time  e2e: ", " 12 failed, 0 skipped\nexit 1"},
 		{"echo 'exit 2' >scripts/test; .ci/run", "", "FAIL  integration: the command ended", "3 failed, 0 skipped\nexit 1"},
 		{"scripts/test all integration", "", "integration is not a step", "exit 64"},
 		{"scripts/test 2>&1 | true", "", "", "exit 0"}, // runStubbed checks that it cleans up
