@@ -4,7 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Tests;
 
-use Qserver\Exception\OutcomeUnknownException;
+use Qserver\Exception\{NotSentException, OutcomeUnknownException, RefusedException};
 use Qserver\Internal\{Address, Cluster, Command, Lookup, PersistentSlot, Reply, Reservations, Session};
 use Qserver\Url;
 use ReflectionProperty;
@@ -52,6 +52,44 @@ final class LeaderTest extends TestCase
         $slow->delays = ['stats' => 3];
         $other->replies['hello'] = 'SERVER_ERROR shutting down';
         self::same($this->call(), [3.2, 'hello stats hello stats ms', 'hello']);
+    }
+
+    /** @return iterable<array{string, string, int}> */
+    public static function wrongServers(): iterable
+    {
+        foreach ([0, 1] as $position) {
+            yield ["END\r\nVERSION 1.8.0", 'the server runs qserver 1.8', $position];
+            yield ['ERROR', 'the server is not qserver', $position];
+        }
+    }
+
+    /** @dataProvider wrongServers */
+    public function testWrongServerInAListIsAFailedHost(string $refusal, string $reason, int $position): void
+    {
+        $nodes = $this->cluster('follower', 'follower');
+        [$wrong, $good] = [$nodes[$position], $nodes[1 - $position]];
+        $wrong->replies['hello'] = $refusal;
+        $enqueue = fn (): string => $this->call()[2 - $position];
+        self::same($enqueue(), 'hello stats ms');
+
+        $this->session->close();
+        $hello = $good->replies['hello'];
+        $good->replies['hello'] = 'SERVER_ERROR shutting down';
+        try {
+            $enqueue();
+            self::fail('no host is available');
+        } catch (NotSentException $error) {
+            self::assertStringContainsString($reason, $error->getMessage());
+        }
+
+        $good->replies['hello'] = $hello;
+        self::assertStringEndsWith('hello stats ms', $enqueue());
+
+        $this->session->close();
+        $good->replies['hello'] = $refusal;
+        $this->expectException(RefusedException::class);
+        $this->expectExceptionMessageMatches("/:\\d+: $reason/");
+        $enqueue();
     }
 
     public function testPausesDoubleUntilTheLeaderChanges(): void

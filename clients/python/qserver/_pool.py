@@ -136,7 +136,7 @@ class Pool:
         self.url = url
         self.finder = finder or LeaderFinder()
         self.limits = limits or Limits(url.retry, url.timeout, url.timeout)
-        # Authentication has just failed on every host. Unlike an outage, waiting does not repair that.
+        # Every host has just refused, at least one of them the credentials. Unlike an outage, waiting does not repair that.
         self.locked_out = False
         self._greeting = greeting
         self._servers = Servers(url.hosts)
@@ -253,7 +253,7 @@ class Pool:
 
         reached = tried is not None
         slow: list[Server] = []
-        refusals: dict[int, Error] = {}  # of the login or a certificate, by host
+        refusals: dict[int, Error] = {}  # of the login, a certificate or a wrong server, by host
         for host, server, hurried in self._servers.round(tried, slow, self.finder.leader):
             try:
                 if isinstance(server, OSError):
@@ -266,6 +266,8 @@ class Pool:
                 error = cause if isinstance(cause, Error) else _unavailable(self.url.hosts[host], cause)
                 if refuses_login(error):
                     refusals[host] = error
+                elif isinstance(error, Refused):  # the server is too old, or is not qserver
+                    refusals.setdefault(host, Refused(f"{format_address(self.url.hosts[host])}: {error}"))
                 elif isinstance(cause, Error) or not reached:  # a server's own reason says more
                     call.fail(error)
                     reached = reached or isinstance(cause, Error)
@@ -279,14 +281,16 @@ class Pool:
                 break
 
         refused.update(refusals)
-        self.locked_out = not reached and len(refusals) == len(self.url.hosts)
-        if self.locked_out:
+        all_refuse = not reached and len(refusals) == len(self.url.hosts)
+        self.locked_out = all_refuse and any(map(refuses_login, refusals.values()))
+        if all_refuse:
             self._refusals.forget()  # the caller may call again once the servers are corrected
-            call.fail(refusals.popitem()[1])
+            call.fail(max(reversed(refusals.values()), key=refuses_login))
         elif refused and not reached:
-            # The host may only have missed a change of password, and one that is unavailable now may still accept.
+            # The host may only have missed a change of password or an upgrade, and an unavailable one may still accept.
             host, refusal = next(reversed(refused.items()))
-            call.fail(Unavailable(f"{format_address(self.url.hosts[host])}: {refusal}; no other host is available"))
+            name = f"{format_address(self.url.hosts[host])}: "
+            call.fail(Unavailable(f"{name}{str(refusal).removeprefix(name)}; no other host is available"))
 
     def _connect(self, server: Server, limits: Limits, hurried: bool) -> Connection | None:
         """Returns None if a hurried server needs more time."""

@@ -21,7 +21,10 @@ class OutcomeUnknown(Unavailable):
 
 
 class Refused(Error):
-    """The command was refused and changed nothing."""
+    """The command was refused.
+
+    It has taken effect only if the client lost its connection after an earlier, successful send.
+    """
 
 
 class NotStored(Refused):

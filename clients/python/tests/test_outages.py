@@ -82,10 +82,38 @@ class Client(Base):
                     client.enqueue(self.queue, "")
                 self.assertEqual(
                     str(caught.exception),
-                    "the server runs qserver 1.8, but this package needs 1.9 or later: "
+                    f"{proxy.address}: the server runs qserver 1.8, but this package needs 1.9 or later: "
                     "upgrade the server first, as docs/upgrading.md describes",
                 )
                 self.assertNotIn(self.queue.encode(), b"".join(proxy.forwarded))
+
+    def test_wrong_server_in_a_list_is_a_failed_host(self) -> None:
+        refusals = ("the server runs qserver 1.8", rb"^VERSION \S+", b"VERSION 1.8.0"), ("the server is not qserver", rb"^END", b"ERROR")
+        for (reason, pattern, refusal), order in itertools.product(refusals, (1, -1)):
+            with self.subTest(reason, order=order), Proxy(SERVER) as wrong, Proxy(SERVER) as good:
+                def refuse(data: bytes) -> bytes:
+                    return re.sub(pattern, refusal, data)
+
+                def refuse_and_restart(data: bytes) -> bytes:
+                    if wrong.accepted > accepted + 1:  # a whole round has failed
+                        good.state = "up"
+                    return refuse(data)
+
+                wrong.rewrite = refuse
+                hosts = ",".join([wrong.address, good.address][::order])
+                client = self.connect(hosts + PATIENT)
+                self.assertTrue(client.enqueue(self.queue, ""))
+
+                good.state = "down"
+                with self.assertRaisesRegex(qserver.Unavailable, f"^nothing was sent.*: {wrong.address}: {reason}"):
+                    self.connect(f"{hosts}?timeout=120&retry=0").enqueue(self.queue, "")
+
+                accepted, wrong.rewrite = wrong.accepted, refuse_and_restart
+                self.assertTrue(client.enqueue(self.queue, ""))
+
+                good.rewrite = refuse
+                self.assertRaisesRegex(qserver.Refused, rf":\d+: {reason}", self.connect(hosts + PATIENT).enqueue, self.queue, "")
+                self.assertNotIn(self.queue.encode(), b"".join(wrong.forwarded))
 
     def test_error_tells_whether_an_enqueue_was_sent(self) -> None:
         refusing = self.enterContext(Port()).address

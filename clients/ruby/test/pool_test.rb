@@ -63,18 +63,39 @@ class PoolTest < Minitest::Test
   def test_server_older_than_1_9_is_refused
     [false, true].each do |login|
       commands = []
+      server = nil
       enqueue = lambda do |version|
         server = fake(version: version, login: login) { |line| (commands << line) && "HD c7" }
         promptly { connect(server, user: "ann", password: "s3cret", retry: 600).enqueue(queue, "job") }
       end
 
-      assert_equal "the server runs qserver 1.8, but this package needs 1.9 or later: " \
-                   "upgrade the server first, as docs/upgrading.md describes",
-                   assert_raises(Qserver::RefusedError) { enqueue.call("VERSION 1.8.0") }.message
+      error = assert_raises(Qserver::RefusedError) { enqueue.call("VERSION 1.8.0") }
+      assert_equal "#{server}: the server runs qserver 1.8, but this package needs 1.9 or later: " \
+                   "upgrade the server first, as docs/upgrading.md describes", error.message
       assert_empty commands
       ["VERSION 1.9.0", "VERSION 1.10.0", "VERSION 2.0.0", "VERSION devel", "ERROR", "a proxy"].each do |version|
         assert_equal 7, enqueue.call(version), version
       end
+    end
+  end
+
+  def test_wrong_server_in_a_list_is_a_failed_host
+    { "END\r\nVERSION 1.8.0" => "qserver 1.8", "ERROR" => "not qserver" }.to_a.product([0, 1]) do |(refusal, reason), turn|
+      wrong, other = Array.new(2) do
+        silent.tap do
+          listener = @sockets.last
+          background { loop { listener.accept.tap { |socket| @sockets << socket }.write("#{refusal}\r\n") } }
+        end
+      end
+      replies = ["HD c7", nil, nil, nil, "HD c8", nil] # nil closes the connection, as a restart does
+      hosts = [wrong, fake { |line| line.start_with?("stats") ? "END" : replies.shift }].rotate(turn)
+
+      producer = connect(*hosts, retry: 600)
+      promptly { [7, 8].each { |id| assert_equal id, producer.enqueue(queue, "job") } }
+      error = assert_raises(Qserver::UnavailableError) { promptly { connect(*hosts).enqueue(queue, "job") } }
+      assert_match(/outcome unknown.*#{wrong}: .*#{reason}/, error.message)
+      error = assert_raises(Qserver::RefusedError) { promptly { connect(wrong, other, retry: 600).enqueue(queue, "job") } }
+      [wrong, other].each { |host| assert_match(/#{host}: [^;]*#{reason}/, error.message) }
     end
   end
 

@@ -5,9 +5,9 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use InvalidArgumentException;
-use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\PermissionException;
+use Qserver\Exception\RefusedException;
 use Qserver\Url;
 
 /**
@@ -66,7 +66,7 @@ final class Overview
                 if ($fits($connection->call($stats))) {
                     return true;
                 }
-            } catch (ConnectionException | AuthenticationException $error) {
+            } catch (ConnectionException | RefusedException $error) {
                 $rounds->fail($address, $error);
             }
         }

@@ -8,6 +8,7 @@ use Closure;
 use Generator;
 use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\ConnectionException;
+use Qserver\Exception\RefusedException;
 use Qserver\Url;
 
 /**
@@ -16,8 +17,8 @@ use Qserver\Url;
  * A powered-off host sends no refusal, so a server gets only a short time while another remains in the round. One that
  * misses it may just be slow: it moves to the end of the round, and gets the full timeout there.
  *
- * A server that refuses the login may only have missed a change of password, so that ends the call only if every host
- * refuses.
+ * A server that refuses the login, is too old or is not qserver may be the only such one, so that ends the call only if
+ * every host refuses.
  *
  * @internal
  */
@@ -26,8 +27,8 @@ final class Rounds
     /** @var array<int, ConnectionException> each host's most informative error in this round; the latest is last */
     private array $errors = [];
     private bool $certificatesRefused = false;
-    /** The previous round's refusal of the login. The last round may end before it reaches that host. */
-    private ?AuthenticationException $earlierRefusal = null;
+    /** The previous round's refusal. The last round may end before it reaches that host. */
+    private ?RefusedException $earlierRefusal = null;
 
     /**
      * @param non-empty-list<string> $hosts
@@ -49,12 +50,12 @@ final class Rounds
      * @template T
      * @param Closure(Address, float): T $open gets a first response, with a limit in seconds for each step
      * @return Generator<Address, T>
-     * @throws AuthenticationException if a host has refused the login, and each other one the login or a certificate
+     * @throws RefusedException if a host has refused, and each other one has too or has failed over a certificate
      */
     public function reach(Closure $open): Generator
     {
         for ($round = 1;; $round++) {
-            $this->earlierRefusal = $this->loginRefusal();
+            $this->earlierRefusal = $this->refusal();
             $this->errors = [];
             yield from $this->round($open, $round === 1 ? INF : $this->deadline);
             if (Clock::now() >= $this->deadline) {
@@ -64,10 +65,10 @@ final class Rounds
         }
     }
 
-    public function fail(Address $address, ConnectionException|AuthenticationException $error): void
+    public function fail(Address $address, ConnectionException|RefusedException $error): void
     {
-        if ($error instanceof AuthenticationException) {
-            $error = new ConnectionException($error->getMessage(), Socket::BAD_LOGIN, $error);
+        if ($error instanceof RefusedException) {
+            $error = new ConnectionException($error->getMessage(), Socket::REFUSED, $error);
         }
 
         $address->failed = true;
@@ -76,12 +77,12 @@ final class Rounds
         $this->errors[$address->index] = self::rank($earlier) > self::rank($error) ? $earlier : $error;
     }
 
-    /** Returns the last error. It also names a refused login, because the password may be wrong. */
+    /** Returns the last error. It also names a refusal, because the other hosts might refuse too. */
     public function error(): ConnectionException
     {
         $last = $this->errors[array_key_last($this->errors)];
-        $refusal = $this->loginRefusal() ?? $this->earlierRefusal;
-        return $refusal === null || $last->getCode() === Socket::BAD_LOGIN
+        $refusal = $this->refusal() ?? $this->earlierRefusal;
+        return $refusal === null || $last->getCode() === Socket::REFUSED
             ? $last
             : new ConnectionException("{$last->getMessage()}; {$refusal->getMessage()}", $last->getCode(), $last);
     }
@@ -122,7 +123,7 @@ final class Rounds
             $address = array_shift($addresses) ?? array_shift($slow)[0];
             try {
                 yield $address => $open($address, $hurried ? Socket::SHORT_TIMEOUT : $limit);
-            } catch (AuthenticationException $error) {
+            } catch (RefusedException $error) {
                 $this->fail($address, $error);
             } catch (ConnectionException $error) {
                 // PHP has no error code for a TLS timeout, and rounds its waits down. A login is never hurried.
@@ -143,23 +144,26 @@ final class Rounds
     private function throwIfLockedOut(): void
     {
         $locksOut = static fn (ConnectionException $error): bool
-            => in_array($error->getCode(), [Socket::BAD_LOGIN, Socket::BAD_CERTIFICATE], true);
-        $refusal = $this->loginRefusal();
+            => in_array($error->getCode(), [Socket::REFUSED, Socket::BAD_CERTIFICATE], true);
+        $refusal = $this->refusal();
         if ($refusal !== null && count(array_filter($this->errors, $locksOut)) === count($this->hosts)) {
             $this->refusals?->forget();
             throw $refusal;
         }
     }
 
-    private function loginRefusal(): ?AuthenticationException
+    /** Prefers a refused login, because that host could serve. */
+    private function refusal(): ?RefusedException
     {
+        $other = null;
         foreach ($this->errors as $error) {
             $cause = $error->getPrevious();
             if ($cause instanceof AuthenticationException) {
                 return $cause;
             }
+            $other ??= $cause instanceof RefusedException ? $cause : null;
         }
-        return null;
+        return $other;
     }
 
     /** @return list<Address> */
@@ -177,6 +181,6 @@ final class Rounds
     /** An address where nothing listens says nothing about the host, and one that refused nothing may serve later. */
     private static function rank(ConnectionException $error): int
     {
-        return [Socket::UNREACHABLE => 0, Socket::BAD_CERTIFICATE => 1, Socket::BAD_LOGIN => 1][$error->getCode()] ?? 2;
+        return [Socket::UNREACHABLE => 0, Socket::BAD_CERTIFICATE => 1, Socket::REFUSED => 1][$error->getCode()] ?? 2;
     }
 }

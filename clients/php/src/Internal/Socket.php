@@ -15,8 +15,8 @@ final class Socket
     public const BAD_CERTIFICATE = 1;
     /** The code if there was no TCP connection. */
     public const UNREACHABLE = 2;
-    /** The code if one server has refused the login. */
-    public const BAD_LOGIN = 3;
+    /** The code if one server has refused the login, is too old, or is not qserver. */
+    public const REFUSED = 3;
     /** Seconds for each step of connecting, while another server could be tried. */
     public const SHORT_TIMEOUT = 0.2;
     /** With TLS, PHP takes a timeout of zero for none. */

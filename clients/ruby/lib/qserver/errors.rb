@@ -7,7 +7,8 @@ module Qserver
   # No server completed the request in time. Unless the message says that nothing was sent, it may have taken effect.
   class UnavailableError < Error; end
 
-  # The server rejected the request, which had no effect.
+  # The server rejected the request. It has taken effect only if the client lost its connection after an earlier,
+  # successful send.
   class RefusedError < Error; end
 
   # The queue is full or paused, or the server is out of space.

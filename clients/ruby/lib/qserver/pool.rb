@@ -126,13 +126,14 @@ module Qserver
     # Reports whether a command that failed with this transient error may have taken effect.
     def interrupts?(error) = !error.message.match?(/SERVER_ERROR (no leader|read-only)/)
 
-    # Yields a new connection to the server, and returns the transient error. A refused login is one, because that
-    # server may only have missed a change of password. A server that refuses a command has worked too.
+    # Yields a new connection to the server, and returns the transient error. A refused handshake is one, because that
+    # server may only have missed a change of password or an upgrade. A server that refuses a command has worked too.
     def attempt(server, short_timeout)
       connection = Connection.new(server, @url[:timeout])
-      connected = false
+      accepted = connected = false
       error = transient_error do
         @refusals.guard(server) { handshake(connection, short_timeout, nil) }
+        accepted = true
         prepare(connection)
         @leader_finder.note(connection)
         connected = true
@@ -140,6 +141,8 @@ module Qserver
       end
     rescue AuthenticationError => e
       connected ? raise : e
+    rescue RefusedError => e
+      accepted ? raise : e
     ensure
       connection&.close unless connected
       @servers.current = connection.server if connected && !error
@@ -197,6 +200,7 @@ module Qserver
         @refusals.forget # the caller may call again once the servers are corrected
         login_refusal = errors.values.grep(AuthenticationError).first
         raise login_refusal if login_refusal
+        raise RefusedError, details if errors.values.any?(RefusedError)
         raise AuthenticationError, details unless sent
       end
       return if backoff.elapsed < @url[:retry]
@@ -205,12 +209,13 @@ module Qserver
             cause: errors.values.last
     end
 
-    # Reports whether a host with these errors has refused the login or a certificate. That counts even if its other
-    # addresses refuse connections, as ::1 often does for localhost, but not if one of them has a server that answers.
+    # Reports whether a host with these errors has refused the login or a certificate, is too old, or is not qserver.
+    # That counts even if its other addresses refuse connections, as ::1 often does for localhost, but not if one of
+    # them has a server that answers.
     def locked_out?(failures)
       return false if failures.any?(UnavailableError)
 
-      failures.any? { |error| error.is_a?(AuthenticationError) || UNTRUSTED.match?(Protocol.reason(error.message)) }
+      failures.any? { |error| error.is_a?(RefusedError) || UNTRUSTED.match?(Protocol.reason(error.message)) }
     end
 
     # A connection that holds a job does not move to the leader. The lease would survive, but the server would show the
