@@ -23,6 +23,7 @@ from . import _sentry as sentry
 from ._failures import Failure, PutOff, Result, failed, log_to_listeners, raised
 from ._forks import STOP_SIGNALS, call_job, resume, stop_handler
 from ._loss import watch_of, watching
+from ._threads import in_daemon_thread, on_loop
 from .records import Job
 
 Handler = Callable[[Job], object]
@@ -49,11 +50,16 @@ async def _finish(result: object) -> None:
             if (value := await part) is not part:  # some clients are awaitables that resolve to themselves
                 await _finish(value)
         elif isinstance(part, Future):
-            await _finish(asyncio.wrap_future(part))
+            await _finish(on_loop(part, asyncio.get_running_loop()))
         elif isinstance(part, threading.Thread):
-            await asyncio.to_thread(part.join)
+            await in_daemon_thread(part.join, asyncio.get_running_loop())
         elif inspect.isgenerator(part) or inspect.isasyncgen(part) or isinstance(part, (map, filter)):
             raise TypeError(f"the handler returned unfinished work: {type(part).__name__}")
+
+
+async def _finish_polling(result: object) -> None:
+    with _polling(cancel_when=lambda: False):
+        await _finish(result)
 
 
 @contextmanager
@@ -65,7 +71,7 @@ def in_thread(handler: Handler) -> Iterator[Run]:
         try:
             if (result := call_job(lambda: handler(job))) is not None:
                 with loop_lock:
-                    finish(_finish(result))
+                    finish(_finish_polling(result))
         except BaseException as error:
             return raised(job, error)
         return None
@@ -116,16 +122,20 @@ def event_loop() -> Iterator[asyncio.AbstractEventLoop]:
 
 
 @contextmanager
-def _canceled_when(condition: Callable[[], bool]) -> Iterator[None]:
-    """Cancels the current task once, so that its clean-up can still await."""
+def _polling(cancel_when: Callable[[], bool]) -> Iterator[None]:
+    """Wakes the loop regularly, which a handler's asyncio.to_thread may fail to do under gevent: see on_loop.
+
+    It cancels the current task at most once, so that its clean-up can still await.
+    """
     timer: asyncio.TimerHandle
+    task: asyncio.Task[object] | None
 
     def poll() -> None:
-        nonlocal timer
-        if task and condition():
+        nonlocal task, timer
+        if task and cancel_when():
             task.cancel()
-        else:
-            timer = loop.call_later(_LOSS_POLL, poll)
+            task = None
+        timer = loop.call_later(_LOSS_POLL, poll)
 
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     timer = loop.call_later(_LOSS_POLL, poll)
@@ -140,7 +150,7 @@ async def in_task(handler: Handler, job: Job, timeout: float | None, owner: asyn
     limit = asyncio.timeout(timeout)
     try:
         async with limit:
-            with _canceled_when(watch_of(job).must_cancel):
+            with _polling(cancel_when=watch_of(job).must_cancel):
                 await _finish(handler(job))
     except BaseException as error:
         if limit.expired():

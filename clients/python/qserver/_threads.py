@@ -5,6 +5,30 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
+from typing import TypeVar
+
+_T = TypeVar("_T")
+
+
+def on_loop(future: Future[_T], loop: asyncio.AbstractEventLoop) -> asyncio.Future[_T]:
+    """Like asyncio.wrap_future, which under gevent can mistake another thread for the loop's and leave the loop asleep."""
+    def copy() -> None:
+        if future.cancelled() or wrapper.cancelled():
+            wrapper.cancel()
+        elif (error := future.exception()) is not None:
+            wrapper.set_exception(error)
+        else:
+            wrapper.set_result(future.result())
+
+    def wake(_: object) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(copy)
+
+    wrapper: asyncio.Future[_T] = loop.create_future()
+    wrapper.add_done_callback(lambda _: future.cancel())  # no effect on a call that has started
+    future.add_done_callback(wake)
+    return wrapper
 
 
 def in_daemon_thread(call: Callable[[], None], loop: asyncio.AbstractEventLoop) -> asyncio.Future[None]:
@@ -20,7 +44,7 @@ def in_daemon_thread(call: Callable[[], None], loop: asyncio.AbstractEventLoop) 
     future: Future[None] = Future()
     future.set_running_or_notify_cancel()
     threading.Thread(target=run, name="qserver", daemon=True).start()
-    return asyncio.wrap_future(future, loop=loop)
+    return on_loop(future, loop)
 
 
 def before_pools_close(call: Callable[[], None]) -> None:

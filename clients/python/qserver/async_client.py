@@ -12,7 +12,7 @@ from ._executor import Executor
 from ._pipeline import MAX_BYTES, Pipeline
 from ._pool import MAX_CONNECTIONS, BusyPool
 from ._privacy import private, private_async
-from ._threads import in_daemon_thread
+from ._threads import in_daemon_thread, on_loop
 from .client import Client, is_added, message_id
 from .errors import Error
 from .records import GroupedMessage
@@ -105,9 +105,10 @@ class AsyncClient:
             nonlocal expired
             expired = not future.done() and future.cancel()  # a call that has started cannot be canceled
 
-        timer = asyncio.get_running_loop().call_later(max(self.url.retry, self.url.timeout), expire)
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(max(self.url.retry, self.url.timeout), expire)
         try:
-            return await asyncio.wrap_future(future)
+            return await on_loop(future, loop)
         except asyncio.CancelledError:
             if not expired or (task := asyncio.current_task()) and task.cancelling():
                 raise

@@ -4,7 +4,7 @@ import unittest
 
 import qserver
 
-from .support import Case
+from .support import SERVER, Case
 
 DAEMON_THREAD = """
 import multiprocessing, os, sys, threading, time, qserver
@@ -64,6 +64,48 @@ worker = qserver.Worker(handler, sys.argv[1], concurrency=10, timeout=float(sys.
 worker.run()
 """
 
+GEVENT_THREADS = """
+from gevent import monkey; monkey.patch_all()
+import asyncio, sys, threading, time, qserver
+from concurrent.futures import ThreadPoolExecutor
+
+def thread(job):
+    started = threading.Thread(target=time.sleep, args=(0.05,))
+    started.start()
+    return started
+
+def future(job):
+    return pool.submit(time.sleep, 0.05)
+
+async def executor(job):
+    await asyncio.get_running_loop().run_in_executor(pool, time.sleep, 0.05)
+
+def handler(job):
+    worker.stop()
+    return globals()[job.body.decode()](job)
+
+worker = qserver.Worker(handler, sys.argv[1])
+with ThreadPoolExecutor() as pool:  # with an open pool, gevent keeps any program from exiting
+    worker.run()
+"""
+
+GEVENT_ASYNCIO = """
+from gevent import monkey; monkey.patch_all()
+import asyncio, sys, qserver
+
+async def handler(job):
+    worker.stop()
+
+async def main():
+    async with qserver.AsyncClient(sys.argv[2] + "?timeout=600") as client:
+        await client.enqueue(sys.argv[1], "")
+        assert (await client.counts(sys.argv[1])).ready == 1
+    await worker.run_async()
+
+worker = qserver.Worker(handler, sys.argv[1])
+asyncio.run(main(), debug=True)
+"""
+
 STARTED = """
 import asyncio, sys, threading, qserver
 
@@ -110,6 +152,17 @@ class Hosts(Case):
                 self.eventually(lambda: self.client.counts(self.queue)[:3], (0, 0, 0))
                 self.assertEqual(self.client.counts(self.queue).dead, 0)
                 self.assertEqual(worker.wait(60), 0)
+
+    def test_gevent_job_waits_for_a_thread(self):
+        for work in "thread", "future", "executor":
+            with self.subTest(work):
+                self.client.enqueue(self.queue, work)
+                self.assertEqual(self.spawn("-c", GEVENT_THREADS, self.queue).wait(60), 0)
+                self.assertEqual(self.client.counts(self.queue), (0, 0, 0, 0))
+
+    def test_gevent_with_the_event_loop_of_the_program(self):
+        self.assertEqual(self.spawn("-c", GEVENT_ASYNCIO, self.queue, SERVER.url).wait(60), 0)
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 0, 0))
 
     def test_gevent_refuses_to_fork(self):
         self.client.enqueue(self.queue, "")
