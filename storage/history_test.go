@@ -33,6 +33,8 @@ type message struct {
 	key   string
 	batch storage.BatchName // only for history.enqueue
 	died  uint64            // LSN of the record that made it a dead letter; 0: it is none
+
+	expired bool // it died of that. If a crash loses the record, the next start writes another, so died is not compared.
 }
 
 // event is the state behind one record: numbers only, so that a long history stays small.
@@ -53,7 +55,11 @@ var hashSeed = maphash.MakeSeed()
 func (m *message) hash() uint64 {
 	var h maphash.Hash
 	h.SetSeed(hashSeed)
-	fmt.Fprintf(&h, "%d %s %d %d %s %s ", m.id, m.queue, m.pri, m.died, m.group, m.key)
+	died := m.died
+	if m.expired {
+		died = 0
+	}
+	fmt.Fprintf(&h, "%d %s %d %d %t %s %s ", m.id, m.queue, m.pri, died, m.expired, m.group, m.key)
 	h.WriteString(m.body)
 	return h.Sum64()
 }
@@ -122,11 +128,11 @@ func (h *history) replace(lsn, id uint64, body string) {
 	})
 }
 
-func (h *history) bury(lsn, id uint64) {
+func (h *history) bury(lsn, id uint64, expired bool) {
 	m := h.live[id]
 	delete(h.live, id)
 	n := m
-	n.died = lsn
+	n.died, n.expired = lsn, expired
 	h.dead[id] = n
 	h.add(lsn, func(e *event) {
 		e.totals.Live--
@@ -152,7 +158,7 @@ func (h *history) deadOf(queue string) (dead []message) {
 func (h *history) undie(lsn uint64, m message, queue string) {
 	delete(h.dead, m.id)
 	n := m
-	n.queue, n.died = queue, 0
+	n.queue, n.died, n.expired = queue, 0, false
 	if queue != "" {
 		h.live[m.id] = n
 	}
@@ -323,7 +329,7 @@ func allDead(s *storage.Store) (dead []message, err error) {
 		for i := range rows {
 			d := &rows[i]
 			dead = append(dead, message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), died: d.Died, group: d.More.GroupName,
-				key: d.More.Key})
+				key: d.More.Key, expired: d.HasExpired()})
 		}
 	}
 	return dead, nil
