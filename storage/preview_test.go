@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -198,31 +197,4 @@ func TestScanStopsWithItsContext(t *testing.T) {
 	if !errors.Is(err, context.Canceled) || len(page.Messages) > 0 {
 		t.Errorf("a canceled listing: %d messages, %v, want none and %v", len(page.Messages), err, context.Canceled)
 	}
-}
-
-// reportHeapGrowth reports how long do takes, and by how much the live heap grows at most meanwhile.
-func reportHeapGrowth(b *testing.B, name string, do func()) {
-	liveHeap := func() uint64 {
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return m.HeapAlloc
-	}
-
-	before := liveHeap()
-	growth := make(chan uint64)
-	go func() {
-		for peak := before; ; peak = max(peak, liveHeap()) {
-			select {
-			case growth <- peak - before:
-				return
-			case <-time.After(100 * time.Millisecond):
-			}
-		}
-	}()
-
-	began := time.Now()
-	do()
-	b.ReportMetric(time.Since(began).Seconds(), name+"-s")
-	b.ReportMetric(float64(<-growth)/(1<<20), name+"-MiB")
 }
