@@ -457,7 +457,9 @@ class OutageTest < Minitest::Test
       await("the passes") { ShortDelays.passes.size >= 3 || @runs.any? }
     end
     assert_equal [[10], [], []], [ShortDelays.passes.uniq, @runs, events]
-    assert_equal note, await("the note") { last_error }
+    ShortDelays.scale = 0.2 # or the job may change its state during every listing
+    assert_equal note, await("the note after the passes") { last_error || @runs.first }
+    ShortDelays.scale = 0.002
 
     # Other jobs do not need the database to accept writes.
     Order.first
