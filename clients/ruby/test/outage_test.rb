@@ -146,6 +146,15 @@ class OutageTest < Minitest::Test
   def enqueue(*arguments) = StoreJob.set(queue: queue).perform_later(*arguments)
   def last_error = (messages("delayed") + messages("ready") + messages("dead")).dig(0, "error")
 
+  # With the usual short delay, the job could change its state during every listing.
+  def note_between_passes
+    usual = ShortDelays.scale
+    ShortDelays.scale = 0.2
+    await("the note between passes") { last_error || @runs.first }
+  ensure
+    ShortDelays.scale = usual
+  end
+
   # Stores a job as if another process had given it back, by default just now.
   def forge_note(number, *arguments, store: "database", age: 0, earlier: nil, **options)
     client.enqueue(queue, JSON.generate(StoreJob.new(*arguments).serialize), **options)
@@ -398,7 +407,7 @@ class OutageTest < Minitest::Test
     break_database
     start
     await("a pass") { ShortDelays.passes.any? }
-    assert_match(/\ngive-back 1 at \d+ for reads\z/, await("the note") { last_error })
+    assert_match(/\ngive-back 1 at \d+ for reads\z/, note_between_passes)
 
     restore_database
     await("the job") { counts.empty? }
@@ -457,9 +466,7 @@ class OutageTest < Minitest::Test
       await("the passes") { ShortDelays.passes.size >= 3 || @runs.any? }
     end
     assert_equal [[10], [], []], [ShortDelays.passes.uniq, @runs, events]
-    ShortDelays.scale = 0.2 # or the job may change its state during every listing
-    assert_equal note, await("the note after the passes") { last_error || @runs.first }
-    ShortDelays.scale = 0.002
+    assert_equal note, note_between_passes
 
     # Other jobs do not need the database to accept writes.
     Order.first
