@@ -228,7 +228,7 @@ export class QserverError extends Error {
 }
 /** No server completed the call in time. Unless the message says that nothing was sent, it may have taken effect. */
 export class UnavailableError extends QserverError {}
-/** The server rejected the command. */
+/** The server rejected the command. If that is an enqueue, the message is not stored. */
 export class RefusedError extends QserverError {}
 /** The queue is full or paused, or the server is out of space. */
 export class NotStoredError extends RefusedError {}

@@ -1,7 +1,7 @@
 // @ts-check
 'use strict';
 const { randomBytes } = require('node:crypto');
-const { BatchExistsError, NoBatchError, QserverError, RefusedError, UnavailableError, hadNoEffect } = require('./errors');
+const { BatchExistsError, NoBatchError, QserverError, RefusedError, UnavailableError, hadNoEffect, outcomeUnknown } = require('./errors');
 const { Joins } = require('./joins');
 const { LeaderFinder } = require('./leader');
 const { refuseUnknown } = require('./options');
@@ -162,9 +162,10 @@ class Client {
     const name = options.name ?? randomBytes(16).toString('hex');
     const batch = `${queue}:${name}`;
 
-    const response = await this.#send(protocol.openBatch(this.#storedName(queue), body, { ...options, name }));
-    if (response.status === 'EX') throw new BatchExistsError(`batch ${batch} exists, and has not finished`);
-    protocol.parseId(queue, response); // throws if it is not stored
+    const command = protocol.openBatch(this.#storedName(queue), body, { ...options, name });
+    const stored = new Map();
+    await this.#track(() => this.#store(queue, new Map([[0, command]]), stored));
+    if (stored.size === 0) throw new BatchExistsError(`batch ${batch} exists, and has not finished`);
     return batch;
   }
 
@@ -262,6 +263,7 @@ class Client {
 
   /**
    * Sends a chunk, and adds the accepted messages to stored. It resends only unanswered ones: a refused one would follow its successors.
+   * The refusal of a resend leaves open whether an earlier try has stored the message.
    * @param {string} queue
    * @param {Map<number, protocol.Command>} chunk
    * @param {Map<number, number | null>} stored
@@ -269,6 +271,9 @@ class Client {
   async #store(queue, chunk, stored) {
     /** @type {unknown} */
     let refusal;
+    /** @type {Error | undefined} */
+    let unknown;
+    const maybeStored = new Set();
     await this.#session.retrying(async (round) => {
       /** @type {Error | undefined} */
       let outage;
@@ -278,16 +283,18 @@ class Client {
           if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
         } catch (error) {
           if (error instanceof UnavailableError || (error instanceof RefusedError && connectionRefusals.has(error))) {
+            if (error instanceof UnavailableError && !hadNoEffect(error)) maybeStored.add(index);
             outage ??= error;
             return;
           }
+          if (error instanceof RefusedError && maybeStored.has(index)) unknown ??= outcomeUnknown(error);
           refusal ??= error;
         }
         chunk.delete(index);
       }));
       if (outage) throw outage;
     });
-    if (refusal) throw refusal;
+    if (refusal) throw unknown ?? refusal;
   }
 
   /** @param {string} queue */

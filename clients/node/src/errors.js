@@ -73,6 +73,9 @@ const NEEDS_UPGRADE = 'the server is too old for this request: upgrade it to 2.0
  */
 const hadNoEffect = (error) => error instanceof ConnectError || /: SERVER_ERROR read-only/.test(error.message);
 
+/** @param {Error} cause a refusal that follows a try without a response */
+const outcomeUnknown = (cause) => new UnavailableError(`outcome unknown: ${cause.message}`, { cause });
+
 /** @param {string} line an error response of the server */
 function responseError(line) {
   if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(`the user name or password is wrong or missing (${line})`);
@@ -132,5 +135,5 @@ function outcomeOf(error) {
 module.exports = {
   QserverError, UnavailableError, ConnectError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
   BatchExistsError, NoBatchError, BatchAbortedError, PermanentError, RetryLater,
-  hadNoEffect, responseError, describe, outcomeOf,
+  hadNoEffect, outcomeUnknown, responseError, describe, outcomeOf,
 };

@@ -110,6 +110,31 @@ for (const [refusal, text] of [['END\r\nVERSION 1.8.0', 'runs qserver 1.8'], ['E
   });
 }
 
+test('a refused resend leaves the outcome of an earlier send unknown', patient, async (t) => {
+  const call = async (method, body, ...replies) => {
+    const server = net.createServer((socket) => {
+      const script = ['END', 'VERSION 2.0.0', replies.shift()];
+      socket.on('error', () => {}).on('data', () => {
+        const reply = script.shift();
+        if (reply) socket.write(`${reply}\r\n`);
+        if (script.length === 0) socket.end();
+      });
+    });
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    const client = new Client(`127.0.0.1:${server.address().port}?timeout=60&retry=60`);
+    t.after(() => client.close().then(() => server.close()));
+    return client[method]('q', body);
+  };
+
+  const unknown = /^UnavailableError: outcome unknown: queue q is full/;
+  for (const method of ['enqueue', 'openBatch']) {
+    await assert.rejects(call(method, 'x', null, 'NS'), unknown);
+    await assert.rejects(call(method, 'x', 'SERVER_ERROR read-only', 'NS'), /^NotStoredError/);
+  }
+  await assert.rejects(call('enqueueMany', ['x', 'y'], 'NS', 'NS'), unknown);
+  await assert.rejects(call('enqueueMany', ['x', 'y'], 'NS', 'HD c7'), /^NotStoredError/);
+});
+
 test('a script exits after it has enqueued to the second address of a name', () => {
   const program = `require('node:dns').lookup = ${resolveToLoopbacks};
     new (require('qserver').Client)(process.argv[1]).enqueue('script', 'x').then(console.log)`;

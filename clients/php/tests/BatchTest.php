@@ -76,7 +76,7 @@ final class BatchTest extends TestCase
     public function testPartialCancellationIsARefusedPermission(): void
     {
         $line = 'CLIENT_ERROR batch canceled in part: rows';
-        $error = (new Reply($line))->refusal('reports:b');
+        $error = (new Reply($line))->error('reports:b');
         self::same([$error::class, $error->getMessage()], [Exception\PermissionException::class, "reports:b: $line"]);
     }
 

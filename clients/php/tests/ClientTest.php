@@ -265,6 +265,59 @@ final class ClientTest extends TestCase
         self::same($program->finish(), 'Qserver\\Exception\\' . ($lost ? 'OutcomeUnknownException' : $class));
     }
 
+    /** @return iterable<array{string, bool}> */
+    public static function resentCalls(): iterable
+    {
+        foreach (['enqueue("q", "x")', 'add("q", "x", "k")', 'openBatch("q", "x")'] as $call) {
+            yield [$call, true];
+        }
+        yield ['enqueue("q", "x")', false];
+    }
+
+    /** @dataProvider resentCalls */
+    public function testRefusedResendLeavesAnEarlierSendUnknown(string $call, bool $lost): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $program = $this->php('
+            try {
+                $client->' . $call . ';
+            } catch (Qserver\Exception\QserverException $error) {
+                echo $error::class;
+            }
+        ', stream_socket_get_name($server, false) . '?timeout=60&retry=60');
+
+        foreach ([$lost ? null : 'SERVER_ERROR read-only', 'NS'] as $reply) {
+            $peer = stream_socket_accept($server, 60);
+            self::answer($peer, "stats qserver\r\nversion", "END\r\nVERSION 2.0.0");
+            self::assertStringStartsWith('ms q 1 ', fgets($peer));
+            $reply === null ? fclose($peer) : self::answer($peer, 'x', $reply);
+        }
+        self::same($program->finish(), 'Qserver\\Exception\\' . ($lost ? 'OutcomeUnknown' : 'NotStored') . 'Exception');
+    }
+
+    public function testUnknownOutcomeOfABulkEnqueueOutranksAnEarlierRefusal(): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $program = $this->php('
+            try {
+                $client->enqueueMany([new Qserver\Message("q", "x"), new Qserver\Message("q", "x")]);
+            } catch (Qserver\Exception\BulkException $error) {
+                echo $error->getPrevious()::class;
+            }
+        ', stream_socket_get_name($server, false) . '?timeout=60&retry=60');
+
+        foreach ([2, 1] as $messages) {
+            $peer = stream_socket_accept($server, 60);
+            self::answer($peer, "stats qserver\r\nversion", "END\r\nVERSION 2.0.0");
+            for ($line = 1; $line < 2 * $messages; $line++) {
+                fgets($peer);
+            }
+            self::answer($peer, 'x', 'NS');
+            fclose($peer);
+        }
+        self::same($program->finish(), 'Qserver\\Exception\\OutcomeUnknownException');
+    }
+
     public function testReusedConnectionDoesNotAskForTheVersion(): void
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');

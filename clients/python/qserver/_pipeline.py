@@ -16,7 +16,7 @@ from contextvars import Context
 from ._commands import PING
 from ._connection import Connection, Reply
 from ._executor import Executor
-from ._pool import BUSY, MAX_CONNECTIONS, MAX_PIPELINE, Call, Limits, Pool, Resend, call_limits
+from ._pool import BUSY, MAX_CONNECTIONS, MAX_PIPELINE, Enqueues, Limits, Pool, call_limits
 from .errors import Error, Unavailable
 
 MAX_BYTES = 64 << 10  # at which a flight is full. It bounds the time for which the loop copies and encrypts
@@ -37,7 +37,7 @@ class Pipeline:
         self._boarding: dict[asyncio.AbstractEventLoop, _Flight] = {}
 
     async def send(self, command: bytes) -> Reply | Error:
-        """Returns what Pool.retrying would for an enqueue."""
+        """Returns what Pool.store would."""
         loop, limits = asyncio.get_running_loop(), call_limits.get() or self.pool.limits
         if not (flight := self._boarding.get(loop)):
             self._forget_stranded()
@@ -86,7 +86,7 @@ class Pipeline:
                 self.pool.release(flight)
 
 
-class _Flight(Call):
+class _Flight(Enqueues):
     """Commands that travel together, each with a future for its caller.
 
     Callbacks drive it, because the application might cancel a task that other callers depend on.
@@ -95,7 +95,7 @@ class _Flight(Call):
     commands: list[bytes]
 
     def __init__(self, pipeline: Pipeline, loop: asyncio.AbstractEventLoop, limits: Limits) -> None:
-        super().__init__([], 0, Resend.UNANSWERED, limits, 0)
+        super().__init__([], limits)
         self.loop, self.pid = loop, os.getpid()
         self.results: list[asyncio.Future[_Result]] = []
         self._pipeline, self._pool = pipeline, pipeline.pool

@@ -19,7 +19,7 @@ from ._refusals import Refusals
 from ._search import Search
 from ._servers import Server, Servers
 from ._slots import Slots
-from .errors import AuthenticationFailed, Error, OutcomeUnknown, Refused, Unavailable
+from .errors import AuthenticationFailed, Error, NotStored, OutcomeUnknown, Refused, Unavailable
 from .url import URL, Address, format_address
 
 MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
@@ -119,8 +119,18 @@ class Call:
         """Takes the error of a new connection. Its refusal says nothing about the effect of an earlier try."""
         may_have_run = self.interrupted and self.resend is not Resend.NOT_EXECUTED
         if isinstance(error, Refused) and may_have_run and not self.repeated_by_caller:
-            error = OutcomeUnknown(f"a reply was lost, and a new connection got {type(error).__name__}: {error}")
+            error = _refused_resend(error)
         self.record([error] * len(self.pending))
+
+
+class Enqueues(Call):
+    """Commands that store jobs. The refusal of a resend leaves open whether an earlier try has stored the job."""
+
+    def __init__(self, commands: Sequence[bytes], limits: Limits) -> None:
+        super().__init__(commands, 0, Resend.UNANSWERED, limits, 0)
+
+    def record(self, replies: Sequence[Reply | Error]) -> None:
+        super().record(list(map(_unknown_if_refused, replies)) if self.interrupted else replies)
 
 
 class Pool:
@@ -163,6 +173,10 @@ class Pool:
     ) -> list[Reply | Error]:
         """Like once, but adds rounds until the retry time has passed."""
         return self.run(Call(commands, wait, resend, call_limits.get() or self.limits, lease))
+
+    def store(self, commands: Sequence[bytes]) -> list[Reply | Error]:
+        """Like retrying, for enqueues."""
+        return self.run(Enqueues(commands, call_limits.get() or self.limits))
 
     def call(self, command: bytes) -> Reply:
         return checked(*self.retrying([command]))
@@ -369,13 +383,14 @@ class Pool:
             self._servers.worked(connection.server)
             self._idle.append(connection)
         else:
-            call.interrupted |= any(isinstance(_unless_executed(reply), OutcomeUnknown) for reply in replies)
             self._servers.failed(connection.server)
             self.finder.failed(connection.server)
             self.close()
 
         self.locked_out = bool(replies) and isinstance(replies[0], AuthenticationFailed)
         call.record(list(map(_unless_executed, replies)) if at_risk else replies)
+        if not healthy:  # only now, because it concerns the next try's replies
+            call.interrupted |= any(isinstance(_unless_executed(reply), OutcomeUnknown) for reply in replies)
         return not closed
 
 
@@ -401,3 +416,13 @@ def _unless_executed(reply: Reply | Error) -> Reply | Error:
     if isinstance(reply, Unavailable) and not str(reply).startswith(_NOT_EXECUTED):
         return OutcomeUnknown(str(reply))
     return reply
+
+
+def _unknown_if_refused(reply: Reply | Error) -> Reply | Error:
+    if isinstance(reply, tuple) and reply[0][0] == b"NS":
+        reply = NotStored("the queue is full or paused")
+    return _refused_resend(reply) if isinstance(reply, Refused) else reply
+
+
+def _refused_resend(refusal: Refused) -> OutcomeUnknown:
+    return OutcomeUnknown(f"a reply was lost, and the next try got {type(refusal).__name__}: {refusal}")

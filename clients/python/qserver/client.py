@@ -144,7 +144,7 @@ class Client:
         """
         name = os.urandom(16).hex() if name is None else batches.checked_name(name)
         callback = GroupedMessage(queue, body, priority=priority, trace=trace)
-        [reply] = self._pool.retrying([commands.open_batch(self.url.stored_name(queue), name, callback, idle)])
+        [reply] = self._pool.store([commands.open_batch(self.url.stored_name(queue), name, callback, idle)])
         if _is_taken(reply):
             raise BatchExists(f"batch {queue}:{name} already exists: wait until it finishes, or use another name")
         if isinstance(reply, TooLarge):
@@ -192,7 +192,7 @@ class Client:
         self.close()
 
     def _send(self, message: GroupedMessage, unique: bool) -> Reply | Error:
-        return self._pool.retrying([self._enqueue_command(message, unique)])[0]
+        return self._pool.store([self._enqueue_command(message, unique)])[0]
 
     def _enqueue_command(self, message: Message | GroupedMessage, unique: bool = False, bulk: str = "") -> bytes:
         if not isinstance(message, GroupedMessage):
@@ -212,7 +212,7 @@ class Client:
         errors: dict[int, Error] = {}
         start, bulk = 0, os.urandom(8).hex()
         for chunk in _chunks([self._enqueue_command(*entry, bulk) for entry in entries]):
-            for index, reply in enumerate(self._pool.retrying(chunk), start):
+            for index, reply in enumerate(self._pool.store(chunk), start):
                 try:
                     if not _is_taken(reply):
                         stored[index] = message_id(entries[index][0].queue, reply)

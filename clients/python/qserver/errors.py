@@ -21,10 +21,7 @@ class OutcomeUnknown(Unavailable):
 
 
 class Refused(Error):
-    """The command was refused.
-
-    It has taken effect only if the client lost its connection after an earlier, successful send.
-    """
+    """The command was refused. If it is an enqueue, the message is not stored."""
 
 
 class NotStored(Refused):

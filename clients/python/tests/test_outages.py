@@ -1,4 +1,5 @@
 """Servers that fail. A call that waits when it should not takes two minutes, so that a loaded machine makes no difference."""
+import asyncio
 import itertools
 import os
 import re
@@ -137,6 +138,36 @@ class Client(Base):
                 self.assertRaisesRegex(qserver.OutcomeUnknown, reason, client.enqueue, self.queue, "")
                 self.assertRaisesRegex(qserver.Refused, reason, client.enqueue, self.queue, "")
         self.wait_counts(ready=3)
+
+    def test_refused_resend_leaves_an_earlier_send_unknown(self) -> None:
+        async def enqueue_in_a_loop(url: str) -> None:
+            async with qserver.AsyncClient(url) as client:
+                await client.enqueue(self.queue, "")
+
+        calls = (
+            lambda url: self.connect(url).enqueue(self.queue, ""),
+            lambda url: self.connect(url).add(self.queue, "", key=os.urandom(8).hex()),
+            lambda url: self.connect(url).open_batch(self.queue, ""),
+            lambda url: asyncio.run(enqueue_in_a_loop(url)),
+        )
+        refusals = ("full", b"NS"), ("lacks", b"CLIENT_ERROR ann lacks the right")
+        for call, (reason, refusal) in itertools.product(calls, refusals):
+            with self.subTest(reason), Proxy(SERVER, "lossy") as proxy:
+                def refuse_resend(data: bytes) -> bytes:
+                    if proxy.accepted > 1:
+                        proxy.state = "up"
+                    return refusal + b"\r\n" if data.startswith(b"HD") else data
+
+                proxy.rewrite = refuse_resend
+                self.assertRaisesRegex(qserver.OutcomeUnknown, reason, call, proxy.url + PATIENT)
+                self.assertRaisesRegex(qserver.Refused, reason, call, proxy.url + PATIENT)
+
+    def test_refusal_before_a_lost_reply_stays_certain(self) -> None:
+        with Proxy(SERVER) as proxy, self.assertRaises(qserver.BulkError) as caught:
+            replies = [b"NS\r\nSERVER_ERROR timeout\r\n", b"NS\r\n"]
+            proxy.rewrite = lambda data: replies.pop(0) if data.startswith(b"HD") else data
+            self.connect(proxy.url + PATIENT).enqueue_many([qserver.Message(self.queue, "")] * 2)
+        self.assertEqual(list(map(type, caught.exception.errors.values())), [qserver.NotStored, qserver.OutcomeUnknown])
 
     def test_cancel_passes_a_slave_but_is_not_repeated(self):
         master = self.proxy(delay=0.11)

@@ -117,6 +117,22 @@ class PoolTest < Minitest::Test
     end
   end
 
+  def test_refused_resend_leaves_an_earlier_send_unknown
+    failures = { nil => Qserver::UnavailableError, "SERVER_ERROR read-only" => Qserver::QueueFullError }
+    %i[enqueue open_batch].product(failures.to_a) do |method, (failure, type)|
+      replies = [failure, "NS"]
+      producer = connect(fake { replies.shift }, retry: 600)
+      assert_includes assert_raises(type) { promptly { producer.public_send(method, queue, "job") } }.message, "full"
+    end
+  end
+
+  def test_refusal_before_a_lost_reply_stays_certain
+    replies = ["NS", "HD c7", nil, "NS"]
+    producer = connect(fake { replies.shift }, retry: 600)
+    error = assert_raises(Qserver::BulkError) { promptly { producer.enqueue_all([{ queue: queue, body: "job" }] * 3) } }
+    assert_equal [Qserver::QueueFullError, Integer, Qserver::UnavailableError], error.results.map(&:class)
+  end
+
   def test_name_with_a_slave_and_a_slow_master
     producer = connect("queue.test:1")
     servers = [fake(delay: 0.3) { "HD c7" }, fake { "SERVER_ERROR read-only" }]

@@ -7,4 +7,9 @@ namespace Qserver\Exception;
 /** The request was not confirmed in time, and may have taken effect. */
 class OutcomeUnknownException extends ConnectionException
 {
+    /** @internal */
+    public static function after(QserverException $cause): self
+    {
+        return new self("{$cause->getMessage()}; the outcome is unknown", 0, $cause);
+    }
 }

@@ -32,7 +32,7 @@ final class BulkEnqueue
         try {
             foreach (self::chunks($url, $messages, $unique) as $chunk) {
                 $replies = [];
-                $refused = null;
+                $refused = $unknown = null;
                 try {
                     $session->pipeline($chunk, $replies);
                 } finally {
@@ -40,13 +40,14 @@ final class BulkEnqueue
                         match ($reply->code) {
                             'HD' => $results[$index] = $reply->messageId(),
                             'EX' => $results[$index] = false,
-                            default => $refused ??= $index,
+                            default => $reply->mayBeStored ? $unknown ??= $index : $refused ??= $index,
                         };
                     }
                 }
 
-                if ($refused !== null) {
-                    throw $replies[$refused]->refusal((string) $url->unprefixed($chunk[$refused]->queue));
+                $failed = $unknown ?? $refused; // a refusal would also deny that the unknown ones are stored
+                if ($failed !== null) {
+                    throw $replies[$failed]->error((string) $url->unprefixed($chunk[$failed]->queue));
                 }
             }
         } catch (QserverException | InvalidArgumentException $error) {

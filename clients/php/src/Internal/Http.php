@@ -87,7 +87,7 @@ final class Http
             } catch (ConnectionException $error) {
                 $rounds->fail($address, $error);
                 if ($mayHaveRun) {
-                    throw new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", 0, $error);
+                    throw OutcomeUnknownException::after($error);
                 }
             }
         }

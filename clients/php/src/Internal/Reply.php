@@ -16,6 +16,8 @@ final class Reply
     use HidesContent;
 
     public readonly string $code;
+    /** Whether this answers the resend of a job that an earlier attempt may have stored. */
+    public bool $mayBeStored = false;
 
     public function __construct(public readonly string $line, public readonly string $value = '')
     {
@@ -43,10 +45,16 @@ final class Reply
     /** Throws unless the reply has one of these codes. */
     public function expect(string $subject, string ...$codes): self
     {
-        return in_array($this->code, $codes, true) ? $this : throw $this->refusal($subject);
+        return in_array($this->code, $codes, true) ? $this : throw $this->error($subject);
     }
 
-    public function refusal(string $subject): Exception\RefusedException
+    public function error(string $subject): Exception\RefusedException|Exception\OutcomeUnknownException
+    {
+        $refusal = $this->refusal($subject);
+        return $this->mayBeStored ? Exception\OutcomeUnknownException::after($refusal) : $refusal;
+    }
+
+    private function refusal(string $subject): Exception\RefusedException
     {
         $message = "$subject: $this->line";
         return match (true) {

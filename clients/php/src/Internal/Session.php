@@ -126,16 +126,18 @@ final class Session
                 $error = $this->greet($connection);
                 $sent = $sent || $error === null;
                 $unanswered = array_diff_key($commands, $replies);
+                $interrupted = $this->interruptions > $earlierInterruptions;
                 $error ??= $this->attempt($connection, $unanswered, $replies, $wait, $repeatable);
+                foreach (array_intersect_key($replies, $unanswered) as $key => $reply) {
+                    $reply->mayBeStored = $interrupted && $commands[$key]->option('dedup') !== null;
+                }
                 if ($error === null) {
                     return;
                 }
                 $rounds->fail($address, $error);
             }
         } catch (RefusedException $refusal) { // of a new connection, so it says nothing about an earlier attempt
-            throw $this->interruptions > $earlierInterruptions
-                ? new OutcomeUnknownException("{$refusal->getMessage()}; the outcome is unknown", 0, $refusal)
-                : $refusal;
+            throw $this->interruptions > $earlierInterruptions ? OutcomeUnknownException::after($refusal) : $refusal;
         }
 
         $error = $rounds->error();
@@ -330,9 +332,7 @@ final class Session
             }
 
             $this->interruptions++;
-            return $repeatable
-                ? $error
-                : throw new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", 0, $error);
+            return $repeatable ? $error : throw OutcomeUnknownException::after($error);
         }
     }
 }

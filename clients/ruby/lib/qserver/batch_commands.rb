@@ -36,8 +36,8 @@ module Qserver
       options << Protocol.duration("idle", Protocol.seconds("idle", idle, positive: true)) if idle
 
       reference = "#{queue}:#{name}"
-      line, = request(queue, command("ms", queue, options, flags: "ME", body: body), %w[HD EX])
-      raise BatchExistsError, "batch #{reference}: an unfinished batch has that name" if line.start_with?("EX")
+      result = store_one(queue, command("ms", queue, options, flags: "c ME", body: body))
+      raise BatchExistsError, "batch #{reference}: an unfinished batch has that name" if result == false
 
       reference
     end
@@ -71,15 +71,11 @@ module Qserver
     # A resent command finds no batch if the first one has let it finish.
     def end_batch(reference, option)
       queue, delete = batch_command("md", reference, option)
-      sent = 0
-      line, = @pool.with do |connection|
-        sent += 1
+      missing = @pool.with do |connection, interrupted|
         connection.write(delete)
-        response = connection.read
-        sent -= 1 if without_effect?(response)
-        check(response, queue, %w[HD NF])
+        check(connection.read, queue, %w[HD NF]).first == "NF" && !interrupted
       end
-      raise NoBatchError, "batch #{reference}: it has finished, or was never opened" if line == "NF" && sent == 1
+      raise NoBatchError, "batch #{reference}: it has finished, or was never opened" if missing
     end
 
     # Returns the callback's queue and the command.

@@ -87,12 +87,7 @@ module Qserver
       command = Protocol.plain_enqueue(name, body, priority, Protocol.random_id) if priority
       options[:batch] &&= stored_batch(options[:batch])
       command ||= Protocol.enqueue(queue: name, body: body, **options)
-
-      results = []
-      store([[queue, command]], results)
-      raise results.first if results.first.is_a?(Error)
-
-      results.first
+      store_one(queue, command)
     end
 
     # Pipelines hashes of queue, body and enqueue's options. Returns their IDs, or raises BulkError with each one's
@@ -307,19 +302,13 @@ module Qserver
 
     # Like request, but does not resend a command that may have taken effect.
     def once(action, queue, command, codes)
-      sent = false
-      @pool.with do |connection|
-        break if sent
+      @pool.with do |connection, interrupted|
+        break if interrupted
 
-        sent = true
         connection.write(command)
-        response = connection.read
-        sent = false if without_effect?(response)
-        check(response, queue, codes)
+        check(connection.read, queue, codes)
       end || raise(UnavailableError, "queue #{queue}: the #{action} was interrupted, outcome unknown")
     end
-
-    def without_effect?(response) = response.first.start_with?("SERVER_ERROR no leader", "SERVER_ERROR read-only")
 
     # Returns [queue, command, order] for each message. Those with the same order must not overtake each other.
     # Numbering one random ID is cheaper than drawing one for each message.
@@ -343,9 +332,9 @@ module Qserver
 
     # Sends the next batch of commands that have no result yet, and appends their results. refused has the error of each
     # order that has found no space. The server remembers that only for one connection, and the next batch may use
-    # another.
+    # another. The refusal of a resend leaves open whether an earlier try has stored the message.
     def store(commands, results, refused = {})
-      @pool.with do |connection|
+      @pool.with do |connection, interrupted|
         skipped = refused.dup
         data = String.new
         batch = commands[results.size, BATCH_MESSAGES].take_while do |_, command, order|
@@ -357,10 +346,17 @@ module Qserver
 
         connection.write(data)
         batch.each do |queue, _, order|
-          results << ((order && skipped[order]) || enqueue_result(connection.read_line, queue))
-          refused[order] = results.last if order && results.last.is_a?(QueueFullError)
+          result = (order && skipped[order]) || enqueue_result(connection.read_line, queue)
+          refused[order] = result if order && result.is_a?(QueueFullError)
+          results << (interrupted && result.is_a?(RefusedError) ? Protocol.outcome_unknown(result) : result)
         end
       end
+    end
+
+    def store_one(queue, command)
+      results = []
+      store([[queue, command]], results)
+      results.first.is_a?(Error) ? raise(results.first) : results.first
     end
 
     def enqueue_result(line, queue)

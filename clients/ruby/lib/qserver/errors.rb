@@ -7,8 +7,7 @@ module Qserver
   # No server completed the request in time. Unless the message says that nothing was sent, it may have taken effect.
   class UnavailableError < Error; end
 
-  # The server rejected the request. It has taken effect only if the client lost its connection after an earlier,
-  # successful send.
+  # The server rejected the request. If that is an enqueue, the message is not stored.
   class RefusedError < Error; end
 
   # The queue is full or paused, or the server is out of space.

@@ -39,7 +39,7 @@ module Qserver
     end
 
     # Yields a connection. After a transient error it yields another, until it has tried every server and the URL's
-    # retry time is over.
+    # retry time is over. It also yields whether the commands of an earlier try may have taken effect.
     def with(&block)
       backoff = Backoff.new
       return with_any(backoff, &block) unless @slots
@@ -73,7 +73,7 @@ module Qserver
     def with_idle(connection, backoff, &block)
       result = nil
       error = transient_error do
-        result = lend(connection, &block)
+        result = lend(connection, false, &block)
         nil
       end
       return result unless error
@@ -83,8 +83,8 @@ module Qserver
       with_new(errors, backoff, sent: true, interrupted: interrupts?(error), &block)
     end
 
-    def lend(connection)
-      result = yield connection
+    def lend(connection, interrupted)
+      result = yield connection, interrupted
       finished = true
       result
     ensure
@@ -102,7 +102,7 @@ module Qserver
         @servers.round(errors, @leader_finder.leader) do |server, short_timeout|
           error = attempt(server, short_timeout) do |connection|
             sent = lent = true
-            return lend(connection, &block)
+            return lend(connection, interrupted, &block)
           end
           interrupted ||= lent && interrupts?(error)
           lent = false
@@ -118,9 +118,8 @@ module Qserver
         backoff.pause
       end
     rescue RefusedError => e
-      raise if lent || !interrupted
-
-      raise UnavailableError, "qserver is unavailable, outcome unknown (#{e.message})"
+      of_connection = !lent || e.is_a?(AuthenticationError)
+      raise interrupted && of_connection ? Protocol.outcome_unknown(e) : e
     end
 
     # Reports whether a command that failed with this transient error may have taken effect.

@@ -275,7 +275,7 @@ module Qserver
 
     # The worker's connections outlast a changed password, but every job that connects in order to enqueue would fail.
     def check_login
-      Pool.new(@url.with(retry: 0)).with(&:close)
+      Pool.new(@url.with(retry: 0)).with { |connection, _| connection.close }
     rescue Error => e
       give_up("jobs cannot connect", e) if fatal?(e)
     end
