@@ -1,7 +1,9 @@
 // @ts-check
 'use strict';
 const { randomBytes } = require('node:crypto');
-const { BatchExistsError, NoBatchError, QserverError, RefusedError, UnavailableError, hadNoEffect, outcomeUnknown } = require('./errors');
+const {
+  BatchExistsError, NoBatchError, QserverError, RefusedError, UnavailableError, concernsOneTry, hadNoEffect, outcomeUnknown,
+} = require('./errors');
 const { Joins } = require('./joins');
 const { LeaderFinder } = require('./leader');
 const { refuseUnknown } = require('./options');
@@ -287,7 +289,7 @@ class Client {
             outage ??= error;
             return;
           }
-          if (error instanceof RefusedError && maybeStored.has(index)) unknown ??= outcomeUnknown(error);
+          if (concernsOneTry(error) && maybeStored.has(index)) unknown ??= outcomeUnknown(error);
           refusal ??= error;
         }
         chunk.delete(index);

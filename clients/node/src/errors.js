@@ -73,8 +73,15 @@ const NEEDS_UPGRADE = 'the server is too old for this request: upgrade it to 2.0
  */
 const hadNoEffect = (error) => error instanceof ConnectError || /: SERVER_ERROR read-only/.test(error.message);
 
+/**
+ * A finished or canceled batch would also refuse a first try that arrives late, and would accept a duplicate.
+ * @param {unknown} error
+ * @returns {error is RefusedError}
+ */
+const concernsOneTry = (error) => error instanceof RefusedError && !(error instanceof NoBatchError || error instanceof BatchAbortedError);
+
 /** @param {Error} cause a refusal that follows a try without a response */
-const outcomeUnknown = (cause) => new UnavailableError(`outcome unknown: ${cause.message}`, { cause });
+const outcomeUnknown = (cause) => new UnavailableError(`outcome unknown: a reply was lost, and the next try failed: ${cause.message}`, { cause });
 
 /** @param {string} line an error response of the server */
 function responseError(line) {
@@ -135,5 +142,5 @@ function outcomeOf(error) {
 module.exports = {
   QserverError, UnavailableError, ConnectError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
   BatchExistsError, NoBatchError, BatchAbortedError, PermanentError, RetryLater,
-  hadNoEffect, outcomeUnknown, responseError, describe, outcomeOf,
+  concernsOneTry, hadNoEffect, outcomeUnknown, responseError, describe, outcomeOf,
 };

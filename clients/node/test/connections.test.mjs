@@ -126,11 +126,12 @@ test('a refused resend leaves the outcome of an earlier send unknown', patient, 
     return client[method]('q', body);
   };
 
-  const unknown = /^UnavailableError: outcome unknown: queue q is full/;
+  const unknown = /^UnavailableError: outcome unknown: a reply was lost.* queue q is full/;
   for (const method of ['enqueue', 'openBatch']) {
     await assert.rejects(call(method, 'x', null, 'NS'), unknown);
     await assert.rejects(call(method, 'x', 'SERVER_ERROR read-only', 'NS'), /^NotStoredError/);
   }
+  await assert.rejects(call('enqueue', 'x', null, 'CLIENT_ERROR no such batch'), /^NoBatchError/);
   await assert.rejects(call('enqueueMany', ['x', 'y'], 'NS', 'NS'), unknown);
   await assert.rejects(call('enqueueMany', ['x', 'y'], 'NS', 'HD c7'), /^NotStoredError/);
 });

@@ -265,17 +265,18 @@ final class ClientTest extends TestCase
         self::same($program->finish(), 'Qserver\\Exception\\' . ($lost ? 'OutcomeUnknownException' : $class));
     }
 
-    /** @return iterable<array{string, bool}> */
+    /** @return iterable<array{string, list<?string>, string}> */
     public static function resentCalls(): iterable
     {
         foreach (['enqueue("q", "x")', 'add("q", "x", "k")', 'openBatch("q", "x")'] as $call) {
-            yield [$call, true];
+            yield [$call, [null, 'NS'], 'OutcomeUnknown'];
         }
-        yield ['enqueue("q", "x")', false];
+        yield ['enqueue("q", "x")', ['SERVER_ERROR read-only', 'NS'], 'NotStored'];
+        yield ['enqueue("q", "x")', [null, 'CLIENT_ERROR no such batch'], 'BatchNotFound'];
     }
 
     /** @dataProvider resentCalls */
-    public function testRefusedResendLeavesAnEarlierSendUnknown(string $call, bool $lost): void
+    public function testRefusedResendLeavesAnEarlierSendUnknown(string $call, array $replies, string $type): void
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');
         $program = $this->php('
@@ -286,13 +287,40 @@ final class ClientTest extends TestCase
             }
         ', stream_socket_get_name($server, false) . '?timeout=60&retry=60');
 
-        foreach ([$lost ? null : 'SERVER_ERROR read-only', 'NS'] as $reply) {
+        foreach ($replies as $reply) {
             $peer = stream_socket_accept($server, 60);
             self::answer($peer, "stats qserver\r\nversion", "END\r\nVERSION 2.0.0");
             self::assertStringStartsWith('ms q 1 ', fgets($peer));
             $reply === null ? fclose($peer) : self::answer($peer, 'x', $reply);
         }
-        self::same($program->finish(), 'Qserver\\Exception\\' . ($lost ? 'OutcomeUnknown' : 'NotStored') . 'Exception');
+        self::same($program->finish(), "Qserver\\Exception\\{$type}Exception");
+    }
+
+    public function testConnectionThatClosedWhileIdleIsNoLostReply(): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $address = stream_socket_get_name($server, false);
+        $program = $this->php('
+            $client->enqueue("q", "x");
+            fread(stream_socket_client("tcp://' . $address . '"), 1); // waits until the first connection has closed
+            try {
+                $client->enqueue("q", "x");
+            } catch (Qserver\Exception\QserverException $error) {
+                echo $error::class;
+            }
+        ', "$address?timeout=60&retry=60");
+
+        $serve = static function (string $reply) use ($server): mixed {
+            $peer = stream_socket_accept($server, 60);
+            self::answer($peer, "stats qserver\r\nversion", "END\r\nVERSION 2.0.0");
+            fgets($peer);
+            self::answer($peer, 'x', $reply);
+            return $peer;
+        };
+        fclose($serve('HD c7'));
+        fclose(stream_socket_accept($server, 60));
+        $serve('NS');
+        self::same($program->finish(), 'Qserver\\Exception\\NotStoredException');
     }
 
     public function testUnknownOutcomeOfABulkEnqueueOutranksAnEarlierRefusal(): void

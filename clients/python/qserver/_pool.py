@@ -19,7 +19,9 @@ from ._refusals import Refusals
 from ._search import Search
 from ._servers import Server, Servers
 from ._slots import Slots
-from .errors import AuthenticationFailed, Error, NotStored, OutcomeUnknown, Refused, Unavailable
+from .errors import (
+    AuthenticationFailed, BatchAborted, BatchNotFound, Error, NotStored, OutcomeUnknown, Refused, Unavailable,
+)
 from .url import URL, Address, format_address
 
 MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
@@ -198,12 +200,18 @@ class Pool:
         except IndexError:
             return None
 
+    def _take_for(self, call: Call) -> Connection | None:
+        """An enqueue gets no connection that the server has closed, because that try would count as interrupted."""
+        while (connection := self._take_idle()) and isinstance(call, Enqueues) and not connection.stream.is_quiet():
+            connection.close()
+        return connection
+
     def borrow(self, call: Call) -> Connection | None:
         """Gives call a slot and an idle connection, on which it may begin its exchange. It never blocks.
 
         Unless it returns None, give_back or run must follow. A follower is left to run, which looks for the leader.
         """
-        if self._pid == os.getpid() and self._slots.acquire(call, 0) and (connection := self._take_idle()):
+        if self._pid == os.getpid() and self._slots.acquire(call, 0) and (connection := self._take_for(call)):
             if not _may_move(connection, call):
                 call.borrowed = connection
                 return connection
@@ -238,14 +246,14 @@ class Pool:
                     return [Unavailable(BUSY)] * len(call.commands)
 
             refused: dict[int, Error] = {}
-            self._round(call, call.borrowed or self._take_idle(), math.inf, refused)
+            self._round(call, call.borrowed or self._take_for(call), math.inf, refused)
             delays = pauses() if limits.pauses is None else iter(limits.pauses)
             while call.pending and (left := deadline - time.monotonic()) > 0:
                 pause = next(delays, None)
                 if pause is None:
                     break
                 time.sleep(min(pause, left))
-                self._round(call, self._take_idle(), deadline, refused)
+                self._round(call, self._take_for(call), deadline, refused)
         finally:
             slots.release(call)
 
@@ -421,7 +429,9 @@ def _unless_executed(reply: Reply | Error) -> Reply | Error:
 def _unknown_if_refused(reply: Reply | Error) -> Reply | Error:
     if isinstance(reply, tuple) and reply[0][0] == b"NS":
         reply = NotStored("the queue is full or paused")
-    return _refused_resend(reply) if isinstance(reply, Refused) else reply
+    # A finished or canceled batch would also refuse a first try that arrives late, and would accept a duplicate.
+    is_final = isinstance(reply, (BatchAborted, BatchNotFound))
+    return _refused_resend(reply) if isinstance(reply, Refused) and not is_final else reply
 
 
 def _refused_resend(refusal: Refused) -> OutcomeUnknown:

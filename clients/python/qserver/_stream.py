@@ -2,6 +2,7 @@
 
 import io
 import socket
+import ssl
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -37,8 +38,7 @@ class Stream(io.RawIOBase):
     def send_ahead(self, data: bytes) -> bytes:
         """Sends what it can without blocking, and returns the rest. It leaves errors for send to find."""
         with suppress(OSError):
-            if self._socket.gettimeout() != 0:
-                self._socket.setblocking(False)
+            self._stop_blocking()
             while data:
                 data = data[self._socket.send(data):]
         return data
@@ -47,6 +47,21 @@ class Stream(io.RawIOBase):
         """Adds to ahead, and returns False at the end of the stream. After send_ahead, it raises instead of blocking."""
         self.ahead += (data := self._socket.recv(1 << 14))
         return bool(data)
+
+    def is_quiet(self) -> bool:
+        """Reports, without blocking, whether the stream is open and has nothing to read. If not, it must be closed."""
+        try:
+            self._stop_blocking()
+            self._socket.recv(1)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return True
+        except OSError:
+            pass
+        return False
+
+    def _stop_blocking(self) -> None:
+        if self._socket.gettimeout() != 0:
+            self._socket.setblocking(False)
 
     def send(self, data: bytes) -> None:
         rest = memoryview(data)

@@ -220,7 +220,8 @@ class Client:
                     errors[index] = error
 
             if errors:
-                raise BulkError(stored, errors) from errors[min(errors)]
+                failure = BulkError(stored, errors)
+                raise failure from errors[failure._main_index()]
             start += len(chunk)
         return stored
 

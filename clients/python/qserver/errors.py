@@ -63,8 +63,12 @@ class BulkError(Error):
         self.stored, self.errors = stored, errors
 
     def __str__(self) -> str:
-        first = min(self.errors)
-        return f"{len(self.stored)} messages were stored; the first error is at index {first}: {self.errors[first]}"
+        index = self._main_index()
+        return f"{len(self.stored)} messages were confirmed; the error at index {index} is: {self.errors[index]}"
+
+    def _main_index(self) -> int:
+        """An unknown outcome comes first, because a refusal would suggest that the other messages are not stored."""
+        return min(self.errors, key=lambda index: (not isinstance(self.errors[index], Unavailable), index))
 
 
 class PermanentError(Exception):

@@ -142,8 +142,7 @@ class SharedEnqueues(Case):
         self.proxy.rewrite = lambda data: data.replace(b"END", b"CLIENT_ERROR unauthenticated")
         self.proxy.disconnect()
         first, second = self.together(client.enqueue(self.queue, ""), client.enqueue(self.queue, ""))
-        self.assertEqual([type(first), type(second)], [qserver.OutcomeUnknown] * 2)  # both were written to the old connection
-        self.assertIn("AuthenticationFailed", str(first))
+        self.assertEqual([type(first), type(second)], [qserver.AuthenticationFailed] * 2)
         self.assertIsNot(first, second)
 
     def test_canceling_a_call_leaves_the_others(self) -> None:

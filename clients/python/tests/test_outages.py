@@ -168,6 +168,21 @@ class Client(Base):
             proxy.rewrite = lambda data: replies.pop(0) if data.startswith(b"HD") else data
             self.connect(proxy.url + PATIENT).enqueue_many([qserver.Message(self.queue, "")] * 2)
         self.assertEqual(list(map(type, caught.exception.errors.values())), [qserver.NotStored, qserver.OutcomeUnknown])
+        self.assertIs(caught.exception.__cause__, caught.exception.errors[1])
+        self.assertIn("a reply was lost", str(caught.exception))
+
+    def test_missing_batch_stays_certain_after_a_lost_reply(self) -> None:
+        proxy, replies = self.proxy(), [b"SERVER_ERROR timeout\r\n", b"CLIENT_ERROR no such batch\r\n"]
+        proxy.rewrite = lambda data: replies.pop(0) if data.startswith(b"HD") else data
+        self.assertRaises(qserver.BatchNotFound, self.connect(proxy.url + PATIENT).enqueue, self.queue, "")
+
+    def test_connection_that_closed_while_idle_is_no_lost_reply(self) -> None:
+        proxy = self.proxy()
+        client = self.connect(proxy.url + PATIENT)
+        client.ping()
+        proxy.rewrite = lambda data: b"NS\r\n" if data.startswith(b"HD") else data
+        proxy.disconnect()
+        self.assertRaises(qserver.NotStored, client.enqueue, self.queue, "")
 
     def test_cancel_passes_a_slave_but_is_not_repeated(self):
         master = self.proxy(delay=0.11)

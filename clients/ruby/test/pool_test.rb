@@ -130,7 +130,13 @@ class PoolTest < Minitest::Test
     replies = ["NS", "HD c7", nil, "NS"]
     producer = connect(fake { replies.shift }, retry: 600)
     error = assert_raises(Qserver::BulkError) { promptly { producer.enqueue_all([{ queue: queue, body: "job" }] * 3) } }
-    assert_equal [Qserver::QueueFullError, Integer, Qserver::UnavailableError], error.results.map(&:class)
+    assert_equal [Qserver::QueueFullError, Integer, Qserver::RefusedResendError], error.results.map(&:class)
+    assert_includes error.message, "outcome unknown"
+  end
+
+  def test_missing_batch_stays_certain_after_a_lost_reply
+    replies = [nil, "CLIENT_ERROR no such batch"]
+    assert_raises(Qserver::NoBatchError) { promptly { connect(fake { replies.shift }, retry: 600).enqueue(queue, "job") } }
   end
 
   def test_name_with_a_slave_and_a_slow_master

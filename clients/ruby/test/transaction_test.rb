@@ -220,6 +220,14 @@ class TransactionTest < Minitest::Test
     assert_raises(Qserver::QueueFullError) { Order.transaction { job.tap { _1.executions = 1 }.retry_job } }
   end
 
+  def test_refused_resend_is_no_outage
+    results = [Qserver::RefusedResendError.for(Qserver::QueueFullError.new), 7]
+    adapter.client.stub(:enqueue, ->(*, **) { results.shift.tap { |result| raise result if result.is_a?(Exception) } }) do
+      assert_raises(Qserver::RefusedResendError) { Order.transaction { [job, job].each(&:enqueue) } }
+    end
+    assert_empty results
+  end
+
   def test_commit_waits_for_an_outage_once
     jobs = [job, job, job]
     calls = 0

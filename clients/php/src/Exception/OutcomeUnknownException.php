@@ -10,6 +10,6 @@ class OutcomeUnknownException extends ConnectionException
     /** @internal */
     public static function after(QserverException $cause): self
     {
-        return new self("{$cause->getMessage()}; the outcome is unknown", 0, $cause);
+        return new self("{$cause->getMessage()}; a reply was lost, so the outcome is unknown", 0, $cause);
     }
 }

@@ -193,6 +193,12 @@ final class Connection
         return $this->available($this->receive($command));
     }
 
+    /** Reports, without waiting, whether the server has closed the connection. */
+    public function hasEnded(): bool
+    {
+        return feof($this->stream);
+    }
+
     public function close(): void
     {
         @fclose($this->stream);

@@ -51,7 +51,10 @@ final class Reply
     public function error(string $subject): Exception\RefusedException|Exception\OutcomeUnknownException
     {
         $refusal = $this->refusal($subject);
-        return $this->mayBeStored ? Exception\OutcomeUnknownException::after($refusal) : $refusal;
+        // A finished or canceled batch would also refuse a first try that arrives late, and would accept a duplicate.
+        $isFinal = $refusal instanceof Exception\BatchNotFoundException
+            || $refusal instanceof Exception\BatchAbortedException;
+        return $this->mayBeStored && !$isFinal ? Exception\OutcomeUnknownException::after($refusal) : $refusal;
     }
 
     private function refusal(string $subject): Exception\RefusedException

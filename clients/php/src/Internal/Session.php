@@ -102,7 +102,12 @@ final class Session
         unset($this->idle[$pid]);
         $slot = $this->persistent ? $connection?->slot ?? PersistentSlot::claim($this->url) : null;
 
-        // An idle connection may have been closed long ago: its failure does not count, and it cannot be trusted
+        if ($connection?->hasEnded()) { // an attempt on it would count as an interruption
+            $this->discard($connection);
+            $connection = null;
+        }
+
+        // An idle connection may have broken long ago: its failure does not count, and it cannot be trusted
         // with a command that is sent only once, unless resume() has just checked it.
         $connection = ($repeatable ? $connection : null) ?? $this->resume($slot);
         $sent = $connection !== null;

@@ -346,9 +346,11 @@ module Qserver
 
         connection.write(data)
         batch.each do |queue, _, order|
-          result = (order && skipped[order]) || enqueue_result(connection.read_line, queue)
-          refused[order] = result if order && result.is_a?(QueueFullError)
-          results << (interrupted && result.is_a?(RefusedError) ? Protocol.outcome_unknown(result) : result)
+          next results << skipped[order] if order && skipped[order]
+
+          result = enqueue_result(connection.read_line, queue)
+          results << (interrupted ? RefusedResendError.for(result) : result)
+          refused[order] = results.last if order && result.is_a?(QueueFullError)
         end
       end
     end

@@ -7,6 +7,17 @@ module Qserver
   # No server completed the request in time. Unless the message says that nothing was sent, it may have taken effect.
   class UnavailableError < Error; end
 
+  # A refusal has followed a try without a response, which may have taken effect. The server itself is available.
+  class RefusedResendError < UnavailableError # :nodoc:
+    # Returns the result of a resend as the result of the whole call. A finished or canceled batch would also refuse a
+    # first try that arrives late, and would accept a duplicate.
+    def self.for(result)
+      return result if !result.is_a?(RefusedError) || result.is_a?(NoBatchError) || result.is_a?(BatchAbortedError)
+
+      new("a reply was lost, outcome unknown (#{result.message})")
+    end
+  end
+
   # The server rejected the request. If that is an enqueue, the message is not stored.
   class RefusedError < Error; end
 
@@ -39,7 +50,9 @@ module Qserver
     def initialize(results)
       @results = results
       errors = results.grep(Error)
-      super("#{errors.size} of #{results.size} messages failed: #{errors.first}")
+      # A refusal would suggest that the other messages are not stored either.
+      main = errors.grep(UnavailableError).first || errors.first
+      super("#{errors.size} of #{results.size} messages failed: #{main}")
     end
   end
 

@@ -118,8 +118,9 @@ module Qserver
         backoff.pause
       end
     rescue RefusedError => e
-      of_connection = !lent || e.is_a?(AuthenticationError)
-      raise interrupted && of_connection ? Protocol.outcome_unknown(e) : e
+      raise unless interrupted && (!lent || e.is_a?(AuthenticationError))
+
+      raise RefusedResendError.for(e)
     end
 
     # Reports whether a command that failed with this transient error may have taken effect.

@@ -179,9 +179,6 @@ module Qserver
         (type || UnavailableError).new([utf8(subject), reason(line), *hint].join(": "))
       end
 
-      # Returns the error for a refusal that follows a try without a response.
-      def outcome_unknown(refusal) = UnavailableError.new("a reply was lost, outcome unknown (#{refusal.message})")
-
       private
 
       # ActiveSupport makes Time match its TimeWithZone.

@@ -183,7 +183,7 @@ $tests['transactions and batches'] = function (): void {
 
     $events = [];
     api('queues/default/settings', 'PATCH', ['max_items' => 2]);
-    matches('full or paused .messages stored: 1', raised(fn () => Queue::bulk([new Script(), new Script()])));
+    matches('full or paused .messages confirmed: 1', raised(fn () => Queue::bulk([new Script(), new Script()])));
     same([Script::class, Script::class, ...messages('ready', 'id')], $events);
 };
 

@@ -182,7 +182,7 @@ module ActiveJob
         rescue StandardError => e
           Array.new(count, e)
         end
-        outages[client] = results.any?(Qserver::UnavailableError)
+        outages[client] = results.grep_v(Qserver::RefusedResendError).any?(Qserver::UnavailableError)
         results
       end
 
