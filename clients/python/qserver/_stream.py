@@ -87,6 +87,8 @@ class Stream(io.RawIOBase):
         return self._within(_MOMENT, move, data)  # the reply may have arrived while another thread held the GIL
 
     def _within(self, timeout: float, move: Callable[[memoryview], int], data: memoryview) -> int:
-        if self._socket.gettimeout() != timeout:
+        if (current := self._socket.gettimeout()) != timeout:
+            if current == 0:
+                self._socket.setblocking(True)  # eventlet's TLS sockets do not infer that from a timeout
             self._socket.settimeout(max(timeout, _MOMENT))
         return move(data)

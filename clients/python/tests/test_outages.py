@@ -17,6 +17,7 @@ from kombu.exceptions import OperationalError
 from qserver import _commands
 from qserver._consumer import Consumer
 from qserver._pool import Pool
+from qserver._stream import Stream
 
 from .network import Port, Proxy, Silent
 from .server import Server, binary, environment
@@ -183,6 +184,15 @@ class Client(Base):
         proxy.rewrite = lambda data: b"NS\r\n" if data.startswith(b"HD") else data
         proxy.disconnect()
         self.assertRaises(qserver.NotStored, client.enqueue, self.queue, "")
+
+    def test_socket_blocks_again_after_the_check(self) -> None:
+        with socket.socket() as unconnected:
+            spy = mock.Mock(wraps=unconnected, **{"send.return_value": 1})
+            stream = Stream(spy)
+            stream.timeout = 1
+            stream.is_quiet()
+            stream.send(b"x")
+        self.assertEqual(spy.setblocking.mock_calls, [mock.call(False), mock.call(True)])
 
     def test_cancel_passes_a_slave_but_is_not_repeated(self):
         master = self.proxy(delay=0.11)
