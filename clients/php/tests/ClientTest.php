@@ -323,7 +323,12 @@ final class ClientTest extends TestCase
         self::same($program->finish(), 'Qserver\\Exception\\NotStoredException');
     }
 
-    public function testUnknownOutcomeOfABulkEnqueueOutranksAnEarlierRefusal(): void
+    /**
+     * @testWith [[["NS"], ["NS"]]]
+     *           [[[], ["CLIENT_ERROR no such batch", "NS"]]]
+     * @param list<list<string>> $tries the replies on each connection
+     */
+    public function testUnknownOutcomeOfABulkEnqueueOutranksAnEarlierRefusal(array $tries): void
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');
         $program = $this->php('
@@ -334,13 +339,17 @@ final class ClientTest extends TestCase
             }
         ', stream_socket_get_name($server, false) . '?timeout=60&retry=60');
 
-        foreach ([2, 1] as $messages) {
+        $unanswered = 2;
+        foreach ($tries as $replies) {
             $peer = stream_socket_accept($server, 60);
             self::answer($peer, "stats qserver\r\nversion", "END\r\nVERSION 2.0.0");
-            for ($line = 1; $line < 2 * $messages; $line++) {
+            for ($line = 0; $line < 2 * $unanswered; $line++) {
                 fgets($peer);
             }
-            self::answer($peer, 'x', 'NS');
+            foreach ($replies as $reply) {
+                fwrite($peer, "$reply\r\n");
+                $unanswered--;
+            }
             fclose($peer);
         }
         self::same($program->finish(), 'Qserver\\Exception\\OutcomeUnknownException');

@@ -7,6 +7,7 @@ namespace Qserver\Internal;
 use Generator;
 use InvalidArgumentException;
 use Qserver\Exception\BulkException;
+use Qserver\Exception\OutcomeUnknownException;
 use Qserver\Exception\QserverException;
 use Qserver\Message;
 use Qserver\Url;
@@ -32,7 +33,7 @@ final class BulkEnqueue
         try {
             foreach (self::chunks($url, $messages, $unique) as $chunk) {
                 $replies = [];
-                $refused = $unknown = null;
+                $errors = [];
                 try {
                     $session->pipeline($chunk, $replies);
                 } finally {
@@ -40,14 +41,14 @@ final class BulkEnqueue
                         match ($reply->code) {
                             'HD' => $results[$index] = $reply->messageId(),
                             'EX' => $results[$index] = false,
-                            default => $reply->mayBeStored ? $unknown ??= $index : $refused ??= $index,
+                            default => $errors[] = $reply->error((string) $url->unprefixed($chunk[$index]->queue)),
                         };
                     }
                 }
 
-                $failed = $unknown ?? $refused; // a refusal would also deny that the unknown ones are stored
-                if ($failed !== null) {
-                    throw $replies[$failed]->error((string) $url->unprefixed($chunk[$failed]->queue));
+                if ($errors !== []) { // a refusal would also deny that the unknown ones are stored
+                    $isUnknown = static fn (QserverException $error): bool => $error instanceof OutcomeUnknownException;
+                    throw current(array_filter($errors, $isUnknown)) ?: $errors[0];
                 }
             }
         } catch (QserverException | InvalidArgumentException $error) {
