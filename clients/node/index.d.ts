@@ -226,7 +226,7 @@ export class QserverError extends Error {
   /** After a failed enqueue: the index and ID of each message that is known to be stored. */
   stored?: Map<number, number | null>;
 }
-/** No server completed the call in time. Unless the message says that nothing was sent, it may have taken effect. */
+/** No server confirmed the call. Unless the message says that nothing was sent, it may have taken effect. */
 export class UnavailableError extends QserverError {}
 /** The server rejected the command. If that is an enqueue, the message is not stored. */
 export class RefusedError extends QserverError {}

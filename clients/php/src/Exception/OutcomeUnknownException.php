@@ -4,7 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Exception;
 
-/** The request was not confirmed in time, and may have taken effect. */
+/** The request was not confirmed, and may have taken effect. */
 class OutcomeUnknownException extends ConnectionException
 {
     /** @internal */

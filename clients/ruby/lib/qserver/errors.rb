@@ -4,7 +4,7 @@ module Qserver
   # The base class of the client's errors. Invalid arguments raise ArgumentError instead.
   class Error < IOError; end
 
-  # No server completed the request in time. Unless the message says that nothing was sent, it may have taken effect.
+  # No server confirmed the request. Unless the message says that nothing was sent, it may have taken effect.
   class UnavailableError < Error; end
 
   # A refusal has followed a try without a response, which may have taken effect. The server itself is available.
