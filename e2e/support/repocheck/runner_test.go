@@ -105,14 +105,15 @@ func wantParts(t *testing.T, text string, parts ...string) {
 }
 
 func TestRunnerSelectsTests(t *testing.T) {
-	const race = `all -race .* -p 1 ./replication ./protocol/memcache .*\n` +
+	const prolonged = `\S+\|OverTLS\)\$`
+	const race = `all -race .* -skip ` + prolonged + ` -shuffle=on -p 1 ./replication ./protocol/memcache .*\n` +
 		`\S+ all -run \^\(FuzzLog\|TestBatch\|TestRevoke\|TestStop\|TestStress\)\$ -race .* ./admin ./storage`
 	const short, shuffledShort = `short -p \d+ [^-]* \./\.\.\.`, `short -shuffle=on -p \d+ [^-]* \./\.\.\.`
 	const smoke = `all -run \^\(TestKillSmoke\)\$ .* -short .* ./e2e/system`
 	const matrix = `integration -tags portable .*\n\S+ matrix integration -run `
 
 	// These run beside others, so their calls have no fixed place.
-	const raceCluster = `all -race .* -shuffle=on ./replication/cluster`
+	const raceCluster = `all -race .* -skip ` + prolonged + ` -shuffle=on ./replication/cluster`
 	const workers, portableProtocol = ` -tags e2e .* -parallel 8 ./e2e/workers`, `integration -tags portable .*=1 ./protocol/memcache`
 	const otherE2E = ` -tags e2e .* -p 1 qserver/e2e/clients qserver/e2e/dashboard qserver/e2e/install`
 
@@ -124,7 +125,8 @@ func TestRunnerSelectsTests(t *testing.T) {
 		},
 		"scripts/test release": {inOrder: []string{matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`,
 			`all .* 4 qserver/e2e/clients qserver/e2e/dashboard qserver/e2e/install qserver/e2e/system qserver/e2e/workers`,
-			`integration -race .* 3 qserver/storage qserver/admin`, `integration -run \^\(TestStream\)\$ -race .*`,
+			`integration -race .* 3 qserver/storage qserver/admin`, `integration -race .* -run ` + prolonged + ` ./replication/cluster .*`,
+			`integration -run \^\(TestStream\)\$ -race .*`,
 			`integration .* ./e2e/install`}},
 		"QSERVER_TEST_MATRIX=1 .ci/run": {
 			inOrder: []string{shuffledShort, smoke, race,
