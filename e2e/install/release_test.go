@@ -48,20 +48,24 @@ func released(t *testing.T, pattern string) string {
 	return files[0]
 }
 
+func TestReleaseChecksums(t *testing.T) {
+	t.Parallel()
+	output(t, shell(filepath.Dir(released(t, "SHA256SUMS")), "sha256sum -c SHA256SUMS"))
+}
+
 func TestReleaseIsReproducible(t *testing.T) {
+	if !allTargets {
+		t.Skip("left out: scripts/test files builds the release twice")
+	}
 	t.Parallel()
 	sums := released(t, "SHA256SUMS")
-	output(t, shell(filepath.Dir(sums), "sha256sum -c SHA256SUMS"))
 
 	source := clone(t, filepath.Join(t.TempDir(), "another place"))
 	// Like Debian's, this GOROOT has no license files.
 	goroot := t.TempDir()
 	output(t, shell(source, `ln -s "$(go env GOROOT)"/* "$1"; rm -f "$1"/{LICENSE,PATENTS}`, goroot))
 	again := shell(source, `umask 077; PATH=$GOROOT/bin:$PATH scripts/release dist "$@"`, targets()...)
-	again.Env = append(again.Env, "GOROOT="+goroot, "TZ=Asia/Tokyo", "GOFLAGS=-tags=other", "CGO_ENABLED=1")
-	if allTargets {
-		again.Env = append(again.Env, "GOCACHE="+t.TempDir())
-	}
+	again.Env = append(again.Env, "GOROOT="+goroot, "TZ=Asia/Tokyo", "GOFLAGS=-tags=other", "CGO_ENABLED=1", "GOCACHE="+t.TempDir())
 	output(t, again)
 	if first, second := read(t, sums), read(t, source, "dist/SHA256SUMS"); first != second {
 		t.Errorf("two builds differ:\n%s\n%s", first, second)
