@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 var laravelEnvironments = []harness.Environment{harness.Stable, harness.Newest}
@@ -78,7 +79,8 @@ func laravelPHP(t testing.TB, env harness.Environment, args ...string) *exec.Cmd
 	}), args...)
 }
 
-func TestLaravel(t *testing.T) {
+// TestLaravelMatrix runs the driver's own tests. CI runs them on the newest Laravel, and the conformance suite on the oldest.
+func TestLaravelMatrix(t *testing.T) {
 	t.Parallel()
 	for _, env := range laravelEnvironments {
 		for _, name := range []string{"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job",
@@ -89,6 +91,8 @@ func TestLaravel(t *testing.T) {
 			"cancellation and timeouts", "cancellation in an outage", "after commit", "removed unique jobs", "unique jobs of a producer",
 			"middleware after an outage", "transaction left open"} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
+				isDistinct := slices.Contains(laravelByVersion, name) || slices.Contains(laravelInProduction[env], name)
+				testmode.Divide(t, env.Repeats(harness.Newest) && !isDistinct)
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
 				s, url := startLaravelServer(t, env, name)
@@ -111,16 +115,22 @@ func TestLaravel(t *testing.T) {
 	}
 }
 
-// laravelInProduction lists the cases of TestLaravel that use the production set-up. They count, clear and retry jobs.
+// laravelByVersion lists the cases of TestLaravelMatrix for which the driver has other code in an old Laravel.
+var laravelByVersion = []string{
+	"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
+	"unknown counts", "interrupted steps",
+}
+
+// laravelInProduction lists the cases of TestLaravelMatrix that use the production set-up. They count, clear and retry jobs.
 var laravelInProduction = map[harness.Environment][]string{
 	harness.Stable: {"commands", "failed job store"},
 	harness.Newest: {"totals"},
 }
 
-// laravelRights has the permissions of the cases of TestLaravel whose user has only some.
+// laravelRights has the permissions of the cases of TestLaravelMatrix whose user has only some.
 var laravelRights = map[string]string{"unknown counts": "put,take=* count=counted.*", "unique jobs of a producer": "put=default"}
 
-// startLaravelServer starts the server for a case of TestLaravel.
+// startLaravelServer starts the server for a case of TestLaravelMatrix.
 func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *harness.Process, url string) {
 	t.Helper()
 	if slices.Contains(laravelInProduction[env], name) {

@@ -29,7 +29,7 @@ var permissionChecks = map[string]struct {
 	"celery":  {"celery", (*trial).permittedInCelery},
 }
 
-// maintenanceChecks has a command that needs the permission maintain, and text of its output. TestLaravel and
+// maintenanceChecks has a command that needs the permission maintain, and text of its output. TestLaravelMatrix and
 // TestCeleryPurgeInProduction clear the other frameworks' queues as app.
 var maintenanceChecks = map[string]func(c *trial, appURL string) (command func(url string) *exec.Cmd, want string){
 	"rails":   (*trial).maintenanceInRails,

@@ -319,10 +319,11 @@ func TestSymfonyFailedMessagesMatrix(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				testmode.Divide(t, repeatsSymfony(env))
+				inProduction := env == harness.Stable && name == symfonyInProduction
+				testmode.Divide(t, env.Repeats(harness.Experimental) && !inProduction)
 				t.Parallel()
 				c := newTrial(t, subject{})
-				if env == harness.Stable && name == symfonyInProduction {
+				if inProduction {
 					c.serveProduction()
 				} else {
 					c.serve()
