@@ -319,11 +319,10 @@ func TestSymfonyFailedMessagesMatrix(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				inProduction := env == harness.Stable && name == symfonyInProduction
-				testmode.Divide(t, env.Repeats(harness.Experimental) && !inProduction)
+				testmode.Divide(t, repeatsSymfony(env))
 				t.Parallel()
 				c := newTrial(t, subject{})
-				if inProduction {
+				if env == harness.Stable && name == symfonyInProduction {
 					c.serveProduction()
 				} else {
 					c.serve()

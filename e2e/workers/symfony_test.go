@@ -378,7 +378,7 @@ func TestSymfonyMatrix(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				testmode.Divide(t, env.Repeats(harness.Experimental)) // the conformance suite covers the older versions
+				testmode.Divide(t, repeatsSymfony(env))
 				t.Parallel()
 				c := newTrial(t, subject{})
 				c.server = harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB", "-allow-flush-all")
@@ -386,4 +386,9 @@ func TestSymfonyMatrix(t *testing.T) {
 			})
 		}
 	}
+}
+
+// repeatsSymfony reports whether CI runs both an older and a newer Symfony than that of env.
+func repeatsSymfony(env harness.Environment) bool {
+	return env.Repeats(harness.Stable) && env.Repeats(harness.Experimental)
 }
