@@ -79,17 +79,26 @@ func laravelPHP(t testing.TB, env harness.Environment, args ...string) *exec.Cmd
 	}), args...)
 }
 
-// TestLaravelMatrix runs the driver's own tests. CI runs them on the newest Laravel, and the conformance suite on the oldest.
+// The cases of TestLaravelMatrix. Those in laravelByVersion reach code that the driver runs only on an old Laravel.
+var (
+	laravelByVersion = []string{
+		"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
+		"listing", "unknown counts", "follow-ups", "interrupted steps", "cancellation",
+	}
+	laravelCases = append([]string{
+		"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job", "idle worker",
+		"pauses during a long poll", "failover", "signals", "commands", "group limits", "delete in a group", "totals", "horizon",
+		"horizon balance", "horizon in an outage", "horizon records", "hash tags", "wrong port", "refused release after delete",
+		"releases at max_deliveries", "moving over", "store outage", "give-backs", "passing over", "cancellation and timeouts",
+		"cancellation in an outage", "middleware after an outage", "transaction left open",
+	}, laravelByVersion...)
+)
+
+// TestLaravelMatrix runs the driver's own tests. CI runs all on the newest Laravel, and on the oldest those that differ there.
 func TestLaravelMatrix(t *testing.T) {
 	t.Parallel()
 	for _, env := range laravelEnvironments {
-		for _, name := range []string{"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job",
-			"transactions and batches", "several queues", "idle worker", "pauses during a long poll", "failover", "signals", "commands", "groups",
-			"group limits", "delete in a group", "totals", "listing", "horizon", "horizon balance", "horizon in an outage",
-			"horizon records", "hash tags", "wrong port", "refused release after delete", "releases at max_deliveries", "moving over",
-			"unknown counts", "store outage", "give-backs", "follow-ups", "interrupted steps", "passing over", "cancellation",
-			"cancellation and timeouts", "cancellation in an outage", "after commit", "removed unique jobs", "unique jobs of a producer",
-			"middleware after an outage", "transaction left open"} {
+		for _, name := range laravelCases {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				isDistinct := slices.Contains(laravelByVersion, name) || slices.Contains(laravelInProduction[env], name)
 				testmode.Divide(t, env.Repeats(harness.Newest) && !isDistinct)
@@ -113,12 +122,6 @@ func TestLaravelMatrix(t *testing.T) {
 			})
 		}
 	}
-}
-
-// laravelByVersion lists the cases of TestLaravelMatrix for which the driver has other code in an old Laravel.
-var laravelByVersion = []string{
-	"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
-	"unknown counts", "interrupted steps",
 }
 
 // laravelInProduction lists the cases of TestLaravelMatrix that use the production set-up. They count, clear and retry jobs.
