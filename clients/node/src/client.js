@@ -284,8 +284,12 @@ class Client {
           const response = await this.#session.moveAndSend(round, command);
           if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
         } catch (error) {
+          if (error instanceof UnavailableError && !hadNoEffect(error)) {
+            maybeStored.add(index);
+            outage = error; // one without effect would hide that this try may have had one
+            return;
+          }
           if (error instanceof UnavailableError || (error instanceof RefusedError && connectionRefusals.has(error))) {
-            if (error instanceof UnavailableError && !hadNoEffect(error)) maybeStored.add(index);
             outage ??= error;
             return;
           }

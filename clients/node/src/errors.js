@@ -27,6 +27,8 @@ class ConnectError extends UnavailableError {
   /** Whether a step other than the login or the greeting timed out. */
   slow = false;
 }
+/** The server has not run the command, because it knows no leader. Callers get a plain UnavailableError. */
+class NoLeaderError extends UnavailableError {}
 class RefusedError extends QserverError {}
 class NotStoredError extends RefusedError {}
 class TooLargeError extends RefusedError {}
@@ -71,7 +73,8 @@ const NEEDS_UPGRADE = 'the server is too old for this request: upgrade it to 2.0
  * Reports whether the command that failed with an UnavailableError certainly changed nothing.
  * @param {Error} error
  */
-const hadNoEffect = (error) => error instanceof ConnectError || /: SERVER_ERROR read-only/.test(error.message);
+const hadNoEffect = (error) => (
+  error instanceof ConnectError || error instanceof NoLeaderError || /: SERVER_ERROR read-only/.test(error.message));
 
 /**
  * A finished or canceled batch would also refuse a first try that arrives late, and would accept a duplicate.
@@ -140,7 +143,7 @@ function outcomeOf(error) {
 }
 
 module.exports = {
-  QserverError, UnavailableError, ConnectError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
-  BatchExistsError, NoBatchError, BatchAbortedError, PermanentError, RetryLater,
+  QserverError, UnavailableError, ConnectError, NoLeaderError, RefusedError, NotStoredError, TooLargeError, PermissionError,
+  AuthenticationError, BatchExistsError, NoBatchError, BatchAbortedError, PermanentError, RetryLater,
   concernsOneTry, hadNoEffect, outcomeUnknown, responseError, describe, outcomeOf,
 };

@@ -75,6 +75,7 @@ for (const refusal of ['END\r\nVERSION 1.8.0', 'ERROR', 'CLIENT_ERROR unauthenti
       await assert.rejects(enqueue(method, body), /^UnavailableError: outcome unknown: .*(runs qserver 1.8|not qserver|password)/);
       await assert.rejects(enqueue(method, body, 'SERVER_ERROR read-only'), RefusedError);
     }
+    await assert.rejects(enqueue('enqueueMany', ['x', 'y'], 'SERVER_ERROR no leader'), /^UnavailableError: outcome unknown/);
   });
 }
 
@@ -130,7 +131,9 @@ test('a refused resend leaves the outcome of an earlier send unknown', patient, 
   for (const method of ['enqueue', 'openBatch']) {
     await assert.rejects(call(method, 'x', null, 'NS'), unknown);
     await assert.rejects(call(method, 'x', 'SERVER_ERROR read-only', 'NS'), /^NotStoredError/);
+    await assert.rejects(call(method, 'x', 'SERVER_ERROR no leader', 'NS'), /^NotStoredError/);
   }
+  await assert.rejects(call('enqueueMany', ['x', 'y'], 'SERVER_ERROR no leader', 'NS\r\nNS'), unknown); // the server may have run y
   await assert.rejects(call('enqueue', 'x', null, 'CLIENT_ERROR no such batch'), /^NoBatchError/);
   await assert.rejects(call('enqueueMany', ['x', 'y'], 'NS', 'NS'), unknown);
   await assert.rejects(call('enqueueMany', ['x', 'y'], 'NS', 'HD c7'), /^NotStoredError/);

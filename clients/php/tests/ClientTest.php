@@ -272,6 +272,7 @@ final class ClientTest extends TestCase
             yield [$call, [null, 'NS'], 'OutcomeUnknown'];
         }
         yield ['enqueue("q", "x")', ['SERVER_ERROR read-only', 'NS'], 'NotStored'];
+        yield ['enqueue("q", "x")', ['SERVER_ERROR no leader', 'NS'], 'NotStored'];
         yield ['enqueue("q", "x")', [null, 'CLIENT_ERROR no such batch'], 'BatchNotFound'];
     }
 
@@ -326,6 +327,7 @@ final class ClientTest extends TestCase
     /**
      * @testWith [[["NS"], ["NS"]]]
      *           [[[], ["CLIENT_ERROR no such batch", "NS"]]]
+     *           [[["SERVER_ERROR no leader"], ["NS", "NS"]]]
      * @param list<list<string>> $tries the replies on each connection
      */
     public function testUnknownOutcomeOfABulkEnqueueOutranksAnEarlierRefusal(array $tries): void
@@ -348,7 +350,7 @@ final class ClientTest extends TestCase
             }
             foreach ($replies as $reply) {
                 fwrite($peer, "$reply\r\n");
-                $unanswered--;
+                $unanswered -= (int) !str_starts_with($reply, 'SERVER_ERROR');
             }
             fclose($peer);
         }

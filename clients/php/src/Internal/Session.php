@@ -332,7 +332,9 @@ final class Session
             return null;
         } catch (ConnectionException $error) {
             $this->discard($connection);
-            if (str_contains($error->getMessage(), 'SERVER_ERROR read-only')) {
+            // After "no leader", the server may still run the commands that follow the refused one.
+            $withoutEffect = count(array_diff_key($commands, $replies)) === 1 ? 'read-only|no leader' : 'read-only';
+            if (preg_match("/SERVER_ERROR ($withoutEffect)/", $error->getMessage())) {
                 return $error;
             }
 
