@@ -48,7 +48,7 @@ func (sess *Session) Kick(name []byte, limit int) (moved int, err error) {
 
 	moved, plan.resumeAt, err = sess.kickFrom(name, plan.state, plan.resumeAt, limit)
 	if err != nil {
-		return moved, err
+		return moved, markPartial(moved, err)
 	}
 
 	// The moved messages keep their old rows on disk for a while. Save the position, so that the next kick skips them.
@@ -122,12 +122,12 @@ func (sess *Session) kickFrom(
 		limit := min(maxMessages-moved, messagesPerStep)
 		stepMoved, stepEnd, done, err := sess.runBulkStep(&makeReady, cursor, limit)
 		cursor = stepEnd
+		moved += stepMoved
 		if err != nil {
 			return moved, cursor, err
 		}
 
 		runtime.Gosched() // lets other clients run between the steps of a long kick
-		moved += stepMoved
 		if done {
 			break
 		}

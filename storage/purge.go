@@ -28,7 +28,7 @@ func (s *Store) PurgeAll() (purged int64, err error) {
 		count, err := s.purge(nextBatchLocked)
 		purged += count
 		if err != nil {
-			return purged, err
+			return purged, markPartial(purged, err)
 		}
 	}
 	return purged, nil

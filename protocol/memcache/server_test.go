@@ -281,6 +281,30 @@ func TestRepliesOnFullDisk(t *testing.T) {
 	})
 }
 
+// The reply "disk full" would say that no message has moved.
+func TestKickThatFillsTheDiskHasAnUnknownOutcome(t *testing.T) {
+	fs := faultfs.New()
+	bubble(t, func(_ *memcache.Server, o *storage.Options) { o.FS, o.SegmentBytes = fs, 1<<20 }, func(t *testing.T, s *server) {
+		const count = 4000 // a kick logs their bodies again, which exceed the segment and its spare
+		c := s.dial()
+		for range count / 100 {
+			c.do(repeat("set q/delay=1h 0 0 1000\r\n"+repeat("x", 1000)+"\r\n", 100), repeat("STORED\r\n", 100))
+		}
+		fs.Inject(func(op faultfs.Op) error {
+			if op.Kind == faultfs.Allocate || op.Kind == faultfs.Rename {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		defer fs.Inject(nil)
+
+		c.send(fmt.Sprintf("incr q/kick %d\r\n", count))
+		if got := c.line(); !strings.HasPrefix(got, "SERVER_ERROR outcome unknown") || !strings.Contains(got, "disk full") {
+			t.Errorf("got %q, want an unknown outcome because of a full disk", got)
+		}
+	})
+}
+
 // Shutdown serves acks and sets until nothing is held.
 func TestShutdown(t *testing.T) {
 	for _, patient := range []bool{true, false} {
