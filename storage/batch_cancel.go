@@ -70,7 +70,7 @@ func (sess *Session) CancelBatch(
 		result.Spared, err = sess.cancelInQueues(&info, mayClear, true /* hasAllQueues */)
 	}
 	if err != nil && !errors.Is(err, ErrNotFound) { // otherwise it has finished
-		return result, fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
+		return result, markPartial(true /* hasChanged */, err)
 	}
 	return result, nil
 }

@@ -109,7 +109,7 @@ const cancelsPerCommit = 1024
 
 // Cancel removes the ready and delayed messages that have a job key, and returns their number. A reserved one is left
 // to its worker. Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none
-// waits, ErrBadOption, ErrDiskFull, ErrCorrupt, ErrReadOnly, ErrClosed, ErrFailed, ErrUnknownOutcome.
+// waits, ErrBadOption, ErrDiskFull, ErrCorrupt, ErrReadOnly, ErrClosed, ErrFailed, ErrPartial.
 func (sess *Session) Cancel(name []byte, key string) (removed int, err error) {
 	return sess.cancelAll(name, newKeySearch(key, queue.KeyToRemove))
 }
@@ -158,7 +158,7 @@ func (sess *Session) cancelAll(name []byte, search keySearch) (removed int, err 
 		isFirst := removed == 0
 		found, err := sess.cancelNext(name, &search, isFirst)
 		if err != nil {
-			return removed, markPartial(removed, err)
+			return removed, markPartial(removed > 0, err)
 		}
 		if !found {
 			break

@@ -20,7 +20,7 @@ const emptyStepsPerCheckpoint = 32
 
 // Kick makes up to limit dead letters of the queue ready again, in the order in which they died. If there are none, it
 // makes up to limit delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist.
-// Other errors are as for Enqueue. It ignores the dead letters that have expired.
+// Other errors are as for Enqueue, or ErrPartial. It ignores the dead letters that have expired.
 func (sess *Session) Kick(name []byte, limit int) (moved int, err error) {
 	if err := sess.PrepareChange(); err != nil {
 		return 0, err
@@ -48,7 +48,7 @@ func (sess *Session) Kick(name []byte, limit int) (moved int, err error) {
 
 	moved, plan.resumeAt, err = sess.kickFrom(name, plan.state, plan.resumeAt, limit)
 	if err != nil {
-		return moved, markPartial(moved, err)
+		return moved, markPartial(moved > 0, err)
 	}
 
 	// The moved messages keep their old rows on disk for a while. Save the position, so that the next kick skips them.

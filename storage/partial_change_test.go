@@ -53,6 +53,7 @@ func TestStepDownDuringARequestLeavesItsOutcomeUnknown(t *testing.T) {
 				tt.fill(t, c)
 				noErrors(t, c.Commit())
 
+				synctest.Wait()
 				f.set(func() { f.delay = time.Second })
 				steppedDown := make(chan error, 1)
 				time.AfterFunc(time.Millisecond, func() { steppedDown <- s.StepDown("") })

@@ -5,7 +5,8 @@ import "qserver/storage/queue"
 // purgeAtOnce is how many queues PurgeAll purges under one lock.
 const purgeAtOnce = 2000
 
-// PurgeAll purges every queue. It works in batches, between which other requests are served.
+// PurgeAll purges every queue. It works in batches, between which other requests are served, so an error may
+// match ErrPartial.
 func (s *Store) PurgeAll() (purged int64, err error) {
 	lastName := ""
 	more := true
@@ -28,7 +29,7 @@ func (s *Store) PurgeAll() (purged int64, err error) {
 		count, err := s.purge(nextBatchLocked)
 		purged += count
 		if err != nil {
-			return purged, markPartial(purged, err)
+			return purged, markPartial(purged > 0, err)
 		}
 	}
 	return purged, nil

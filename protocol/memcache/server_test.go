@@ -290,6 +290,7 @@ func TestKickThatFillsTheDiskHasAnUnknownOutcome(t *testing.T) {
 		for range count / 100 {
 			c.do(repeat("set q/delay=1h 0 0 1000\r\n"+repeat("x", 1000)+"\r\n", 100), repeat("STORED\r\n", 100))
 		}
+		synctest.Wait() // for the spare
 		fs.Inject(func(op faultfs.Op) error {
 			if op.Kind == faultfs.Allocate || op.Kind == faultfs.Rename {
 				return syscall.ENOSPC
@@ -298,10 +299,14 @@ func TestKickThatFillsTheDiskHasAnUnknownOutcome(t *testing.T) {
 		})
 		defer fs.Inject(nil)
 
-		c.send(fmt.Sprintf("incr q/kick %d\r\n", count))
+		c.send(fmt.Sprintf("set other 0 0 1\r\nx\r\nincr q/kick %d\r\n", count))
+		if got := c.line(); got != "STORED" {
+			t.Fatalf("the earlier command got %q, want STORED", got)
+		}
 		if got := c.line(); !strings.HasPrefix(got, "SERVER_ERROR outcome unknown") || !strings.Contains(got, "disk full") {
 			t.Errorf("got %q, want an unknown outcome because of a full disk", got)
 		}
+		c.wantEnd()
 	})
 }
 
