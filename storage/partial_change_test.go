@@ -59,7 +59,7 @@ func TestStepDownDuringARequestLeavesItsOutcomeUnknown(t *testing.T) {
 				time.AfterFunc(time.Millisecond, func() { steppedDown <- s.StepDown("") })
 				changed, err := tt.run(s)
 				noErrors(t, <-steppedDown)
-				if changed == 0 || !errors.Is(err, storage.ErrReadOnly) || !errors.Is(err, storage.ErrUnknownOutcome) {
+				if changed == 0 || !errors.Is(err, storage.ErrReadOnly) || !errors.Is(err, storage.ErrPartial) {
 					t.Errorf("got %d, %v; want a part, and an unknown outcome because of the step-down", changed, err)
 				}
 
