@@ -36,8 +36,11 @@ func (r *modelRun) stress(s *storage.Store) {
 }
 
 func (r *modelRun) turn(q string, skips bool) modelTurn {
-	if !r.variant.longSkips {
-		clear(r.m.groups[q].passedBy)
+	if g := r.m.groups[q]; !r.variant.longSkips { // a group may lose its turn to another, or to a message without a group
+		clear(g.passedBy)
+		if g.owed == "grouped" {
+			g.owed = ""
+		}
 	}
 	return r.m.turn(q, skips)
 }
