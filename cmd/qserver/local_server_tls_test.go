@@ -75,8 +75,8 @@ func TestLocalCommandsWithDNSOnlyCertificate(t *testing.T) {
 	rootFile := root.write(t, filepath.Join(dir, "root.pem"))
 	adminCA := []string{"QSERVER_ADMIN_CA=" + rootFile}
 	systemCA := []string{"SSL_CERT_FILE=" + rootFile}
-	cert := chained.write(t, filepath.Join(dir, "cert.pem"))
-	s := servertest.Start(t, "-tls-cert", cert, "-tls-key", cert, "-tls-ports", "both")
+	served := chained.write(t, filepath.Join(dir, "served.pem")) // not cert.pem, which the server would reload by itself
+	s := servertest.Start(t, "-tls-cert", served, "-tls-key", served, "-tls-ports", "both")
 	file := writeText(t, filepath.Join(dir, "q.yaml"), "tls-ports: both\ntls-cert: cert.pem\nadmin: "+s.AdminAddr())
 
 	for _, tt := range []struct {
@@ -102,11 +102,11 @@ func TestLocalCommandsWithDNSOnlyCertificate(t *testing.T) {
 		if runtime.GOOS == "darwin" && strings.Contains(tt.name, "public CA") {
 			continue // macOS ignores SSL_CERT_FILE
 		}
-		tt.served.write(t, cert)
+		tt.served.write(t, served)
 		if err := s.Reload(); err != nil {
 			t.Fatal(err)
 		}
-		tt.onDisk.write(t, cert)
+		tt.onDisk.write(t, filepath.Join(dir, "cert.pem"))
 
 		for _, args := range [][]string{{"health"}, {"backup", filepath.Join(t.TempDir(), "backup")}} {
 			_, err := harness.Command{Args: args, Env: append(tt.env, "QSERVER_CONFIG="+file)}.Run(t)
