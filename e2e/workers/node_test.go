@@ -110,7 +110,7 @@ func TestNodePackage(t *testing.T) {
 			t.Parallel()
 			cmd := exec.Command(node, file) // from the package's directory, the path is the same
 			cmd.Dir, cmd.Env = "../../clients/node", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
-			nodeRun(t, cmd)
+			harness.RunSuite(t, cmd)
 		})
 	}
 }

@@ -3,15 +3,12 @@
 package workers
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"qserver/e2e/support/harness"
 )
@@ -41,13 +38,11 @@ func phpCommand(t testing.TB, script string, args ...string) *exec.Cmd {
 // phpRun runs a command that must end with this exit status, and returns its output.
 func phpRun(t *testing.T, cmd *exec.Cmd, status int) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	defer cancel()
-	bounded := exec.CommandContext(ctx, cmd.Path, cmd.Args[1:]...)
+	bounded := harness.BoundedCommand(t, cmd.Path, cmd.Args[1:]...)
 	bounded.Dir, bounded.Env, bounded.Stdin = cmd.Dir, cmd.Env, cmd.Stdin
 	out, err := bounded.CombinedOutput()
 	if bounded.ProcessState.ExitCode() != status {
-		t.Fatalf("%v: got %v, want exit status %d\n%s", cmd.Args, errors.Join(err, ctx.Err()), status, out)
+		t.Fatalf("%v: got %v, want exit status %d\n%s", cmd.Args, err, status, out)
 	}
 	return string(out)
 }
@@ -89,7 +84,7 @@ func TestPHPPackage(t *testing.T) {
 func phpUnit(t *testing.T, args ...string) {
 	cmd := exec.Command(harness.Need(t, "PHPUnit", "--atleast-version", "9.6", "phpunit"), args...)
 	cmd.Dir, cmd.Env = "../../clients/php", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
-	if out := phpRun(t, cmd, 0); !strings.Contains(out, "OK (") {
+	if out := harness.RunSuite(t, cmd); !strings.Contains(out, "OK (") {
 		t.Error(out)
 	}
 }

@@ -181,21 +181,9 @@ func requireListedClasses(t *testing.T, module, name string) {
 	}
 }
 
-// unittestLimit is three times what the slowest suite takes on a loaded machine.
-const unittestLimit = 15 * time.Minute
-
-// runUnittest fails the test unless cmd succeeds within unittestLimit. If it hangs, its servers and workers are killed too.
+// runUnittest runs Python tests with additional environment variables.
 func runUnittest(t *testing.T, cmd *exec.Cmd, variables ...string) {
 	t.Helper()
 	cmd.Env = append(cmd.Env, variables...)
-	process := harness.SpawnGroup(t, cmd)
-
-	select {
-	case <-process.Ended:
-		if !cmd.ProcessState.Success() {
-			t.Errorf("%v\n%s", cmd.ProcessState, process.Output())
-		}
-	case <-time.After(unittestLimit):
-		t.Fatalf("%s: did not exit within %v\n%s", cmd, unittestLimit, process.Output())
-	}
+	harness.RunSuite(t, cmd)
 }

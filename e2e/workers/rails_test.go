@@ -80,9 +80,9 @@ func runMinitest(t *testing.T, cmd *exec.Cmd) {
 		t.Fatal(err)
 	}
 	cmd.Env = append(cmd.Env, "TEST_HELPERS="+root+"/clients/ruby/test")
-	if out, err := cmd.CombinedOutput(); err != nil || !minitestPassed.Match(out) {
-		t.Errorf("%v\n%s", err, out)
-	} else {
-		t.Logf("%s", minitestPassed.Find(out))
+	out := harness.RunSuite(t, cmd)
+	if !minitestPassed.MatchString(out) {
+		t.Fatal(out)
 	}
+	t.Log(minitestPassed.FindString(out))
 }
