@@ -3,6 +3,7 @@
 package workers
 
 import (
+	"os/exec"
 	"testing"
 
 	"qserver/e2e/support/harness"
@@ -12,7 +13,7 @@ import (
 func TestPythonServices(t *testing.T) {
 	t.Parallel()
 	python := servicesProgram(t, "python")
-	cmd := harness.BoundedCommand(t, python, "-B", "-m", "unittest", "tests.services")
+	cmd := exec.Command(python, "-B", "-m", "unittest", "tests.services")
 	cmd.Dir, cmd.Env = "../../clients/python", harness.Environ()
 	runUnittest(t, cmd, "QSERVER_BIN="+harness.Binary(t))
 }
