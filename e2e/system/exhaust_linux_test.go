@@ -191,17 +191,22 @@ func TestFollowerWithNoFreeBlock(t *testing.T) {
 	d.backlog(4000, 2000) // the Raft log has two full segments, and space in its third
 	follower := d.nodes[(slices.Index(d.nodes, d.entry)+1)%3]
 	d.awaitReplicas(0)
-	exists := func(name string) bool {
-		_, err := os.Stat(filepath.Join(follower.Dir, "cluster", name))
-		return err == nil
-	}
-	harness.Eventually(t, "the reserve exists", func() bool { return exists("reserve.tmp") })
+	// With a second link, deleting the reserve frees nothing, as if another writer took the space at once.
+	harness.Await(t, "the reserve gets a second link", func() error {
+		return os.Link(filepath.Join(follower.Dir, "cluster", "reserve.tmp"), filepath.Join(follower.Dir, "..", "link"))
+	})
 	harness.Await(t, "the disk shrinks to what is used", func() error {
 		free, total, _ := datadir.Space(follower.Dir)
+		if info, err := os.Stat(filepath.Join(follower.Dir, "cluster", "snapshot.tmp")); err != nil || info.Size() == 0 {
+			return errors.New("no space is set aside for the next snapshot")
+		}
 		return unix.Mount("none", filepath.Dir(follower.Dir), "tmpfs", unix.MS_REMOUNT, fmt.Sprint("size=", total-free))
 	})
 	d.backlog(7000, 2000)
-	harness.Eventually(t, "the Raft log shrinks", func() bool { return !exists("log/0000000000000001.ulog") })
+	harness.Eventually(t, "the Raft log shrinks", func() bool {
+		_, err := os.Stat(filepath.Join(follower.Dir, "cluster", "log", "0000000000000001.ulog"))
+		return errors.Is(err, os.ErrNotExist)
+	})
 }
 
 // A leader with a larger disk must not fill those of the others, because it needs one of them to commit acks.

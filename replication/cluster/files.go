@@ -19,7 +19,7 @@ import (
 // read need none, because write replaces a file atomically.
 
 // Names in the subdirectory "cluster" of the data directory. A small file consists of a line of JSON and a line with
-// its checksum.
+// its checksum. Any bytes after that are ignored.
 const (
 	clusterDirName   = datadir.ClusterName
 	identityFile     = "identity"
@@ -27,6 +27,7 @@ const (
 	snapshotMetaFile = "snapshot"
 	refusedFile      = "refused" // only in a copy of another node's directory
 	logDirName       = "log"
+	tempSuffix       = ".tmp"
 )
 
 // fileFormat is the newest format of the directory "cluster" that this version reads. A file without the JSON field
@@ -42,6 +43,8 @@ type files struct {
 
 // write atomically and durably replaces the named file with a line that holds value as JSON, and a line with its
 // checksum. Writes of the same file must not overlap.
+//
+// An existing temporary file is overwritten without truncating it, so that its blocks can be used on a full disk.
 func (f files) write(name string, value any) error {
 	content, err := encodeChecksummed(value)
 	if err != nil {
@@ -49,8 +52,8 @@ func (f files) write(name string, value any) error {
 	}
 
 	path := filepath.Join(f.dir, name)
-	tempPath := path + ".tmp"
-	file, err := f.fs.OpenFile(tempPath, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	tempPath := path + tempSuffix
+	file, err := f.fs.OpenFile(tempPath, os.O_RDWR|os.O_CREATE)
 	if err != nil {
 		return err
 	}
@@ -142,8 +145,8 @@ func encodeChecksummed(value any) ([]byte, error) {
 	return fmt.Appendf(line, "\n%08x\n", checksum), err
 }
 
-// decodeChecksummed decodes the output of encodeChecksummed into value. It returns false if content is truncated or
-// corrupt.
+// decodeChecksummed decodes the output of encodeChecksummed into value, and ignores any bytes after it. It returns false
+// if content is truncated or corrupt.
 func decodeChecksummed(content []byte, value any) bool {
 	line, rest, _ := bytes.Cut(content, []byte("\n"))
 	storedChecksum, _, complete := bytes.Cut(rest, []byte("\n"))

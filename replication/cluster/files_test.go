@@ -39,6 +39,31 @@ func TestFilesCrash(t *testing.T) {
 	}
 }
 
+// TestFilesReuseTempFile replaces a file on a full disk, through a temporary file that an earlier write has left. It
+// cuts the power at every operation.
+func TestFilesReuseTempFile(t *testing.T) {
+	old, _ := encodeChecksummed("old")
+	leftover, _ := encodeChecksummed(strings.Repeat("leftover", 200))
+	fs := faultfs.New()
+	fs.WriteFile("/cluster/file", old)
+	fs.WriteFile("/cluster/file"+tempSuffix, leftover)
+	fs.SetSpace(0)
+
+	want := strings.Repeat("new", 300)
+	if err := (files{fs, "/cluster"}).write("file", want); err != nil {
+		t.Fatal(err)
+	}
+	for c := fs.Replay(); c.Next(); {
+		for _, p := range faultfs.Policies() {
+			var got string
+			_, err := files{c.Crash(p, 1), "/cluster"}.read("file", &got)
+			if err != nil || got != want && (got != "old" || c.N() >= fs.Len()) {
+				t.Fatalf("policy %d, operation %d of %d: got %.20q, %v", p, c.N(), fs.Len(), got, err)
+			}
+		}
+	}
+}
+
 // TestFilesDamaged: no file that was cut short, or in which a byte has changed, is taken for what was written.
 func TestFilesDamaged(t *testing.T) {
 	fs := faultfs.New()

@@ -3,8 +3,6 @@ package cluster
 import (
 	"errors"
 	"math"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/hashicorp/raft"
@@ -26,7 +24,7 @@ const snapshotEvery = 64 << 20
 func (n *Node) snapshotLoop() {
 	const thresholdEntries = maxEntries / 8
 	for n.awaitTick() {
-		n.ensureReserveFile()
+		n.reserveSnapshotSpace()
 
 		// Compacting shows how short space is, and thus how far the log may grow until the next snapshot.
 		thresholdBytes := n.compactForSpace()
@@ -71,25 +69,6 @@ func (n *Node) compactForSpace() int64 {
 	return thresholdBytes
 }
 
-// reserveFile holds the disk space that releaseApplied needs to replace snapshotMetaFile. It contains only zeros.
-const (
-	reserveFile  = "reserve.tmp"
-	reserveBytes = 64 << 10
-)
-
-// ensureReserveFile sets aside a little disk space in reserveFile, so that a snapshot can be saved even on a full disk.
-// It does nothing if that file is complete, or the log is not on a real disk.
-func (n *Node) ensureReserveFile() {
-	if n.raftLog.diskBytes == 0 {
-		return
-	}
-
-	path := filepath.Join(n.files.dir, reserveFile)
-	if info, err := os.Stat(path); err != nil || info.Size() < reserveBytes {
-		_ = os.WriteFile(path, make([]byte, reserveBytes), 0o600) // retried at the next tick
-	}
-}
-
 // releaseApplied frees space on a full disk by dropping the Raft entries that the store has already applied.
 //
 // Entries may go only once a snapshot covers them. Raft has begun one, pending, but the store may lack the space to
@@ -132,11 +111,9 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 
 // saveAndCompact saves a snapshot on a full disk, and drops the entries before its last one.
 func (n *Node) saveAndCompact(snapshot *sink) error {
-	// Saving the snapshot needs a little space too. Borrow it from the reserve file, which exists for this purpose.
-	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
-	defer n.ensureReserveFile()
+	defer n.reserveSnapshotSpace()
 
-	saveErr := snapshot.Close()
+	saveErr := n.saveOnFullDisk(snapshot)
 	if saveErr == nil {
 		n.raftLog.markReleasable(snapshot.meta.Index - 1)
 	}

@@ -231,6 +231,8 @@ func (s *sink) commit() error {
 	if err := s.node.files.write(snapshotMetaFile, &s.meta); err != nil {
 		return err
 	}
+	s.node.allocateSnapshotTempLocked() // before another writer takes the space of the replaced file
+
 	if fromLeader {
 		s.node.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term) // discards entries that do not connect to it
 	}

@@ -103,7 +103,7 @@ func newestBallot(content []byte) (newest ballot, ok bool) {
 // create atomically creates the file that stores the node's term and vote, and leaves it open. It writes both of the
 // file's copies now, so that later votes need no free disk space.
 func (v *votes) create(clusterFiles files, path string) (err error) {
-	tempPath := path + ".tmp"
+	tempPath := path + tempSuffix
 	v.file, err = clusterFiles.fs.OpenFile(tempPath, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
