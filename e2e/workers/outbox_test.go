@@ -63,13 +63,14 @@ func wantRelayed(t *testing.T, s *harness.Process, bodies ...string) {
 	}
 }
 
-// writeWithDjango runs the manual's writer. database is the Python source of its settings, and bodies of a list.
-func writeWithDjango(t *testing.T, database, bodies string) {
+// writeWithDjango runs the manual's writer, after the statements of before. database is the Python source of its settings, and
+// bodies of a list.
+func writeWithDjango(t *testing.T, database, bodies string, before ...string) {
 	t.Helper()
 	outboxPython(t, "-c", `from django.conf import settings
 from django.db import transaction
 settings.configure(DATABASES={"default": `+database+`})
-`+outboxExample(t, "django.db")+`
+`+outboxExample(t, "django.db")+"\n"+strings.Join(before, "\n")+`
 for body in ["rolled back"] + `+bodies+`:
     with transaction.atomic():
         enqueue("ship", body)
@@ -193,10 +194,15 @@ print(*[value for statement in sys.argv[2].split(";") for row in db.execute(stat
 	}}
 	db.do(outboxExample(t, "randomblob"))
 	s := harness.StartProgram(t, harness.Binary(t))
-	startRelay(t, "sqlite3:"+file, relayVariables(s)...)
+	relay := startRelay(t, "sqlite3:"+file, relayVariables(s)...)
+	t.Cleanup(func() { t.Logf("the relay printed:\n%s", relay.Output()) })
 	relayExample(t, db, s)
 
-	writeWithDjango(t, fmt.Sprintf(`{"ENGINE": "django.db.backends.sqlite3", "NAME": %q, "OPTIONS": {"timeout": 60}}`, file), jsonBodies)
+	// Another connection holds the write lock, as the relay may. SQLite waits for it only if the transaction has not read yet.
+	django := fmt.Sprintf(`{"ENGINE": "django.db.backends.sqlite3", "NAME": %q, "OPTIONS": {"timeout": 60}}`, file)
+	writeWithDjango(t, django, jsonBodies, "import sqlite3, threading", "connection.ensure_connection()",
+		fmt.Sprintf("other = sqlite3.connect(%q, timeout=60, check_same_thread=False)", file),
+		`other.execute("BEGIN IMMEDIATE")`, "threading.Timer(0.5, other.rollback).start()")
 	wantRelayed(t, s, escapedJSON, escapedJSON)
 
 	// The worker's own process writes the rows, which saves a boot of Rails.
