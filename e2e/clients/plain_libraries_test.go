@@ -19,7 +19,9 @@ func TestPlainWorkers(t *testing.T) {
 	workers := plainWorkers(t)
 	servers := startPlainServers(t, harness.Binary(t), secureCluster)
 
-	// The runs mostly sleep, so they all start at once, which t.Parallel would prevent.
+	// The runs mostly sleep, so they do not take the places of parallel tests. But each boots several interpreters, and all of them
+	// at once would starve the other tests.
+	places := make(chan struct{}, 6)
 	var runs sync.WaitGroup
 	defer runs.Wait()
 	for _, w := range workers {
@@ -45,7 +47,11 @@ func TestPlainWorkers(t *testing.T) {
 					t.Errorf("the worker stalled with %d jobs left, want none", got.unfinished)
 				}
 			}
-			runs.Go(func() { t.Run(fmt.Sprintf("%s/%s", w.name, setup), test) })
+			places <- struct{}{}
+			runs.Go(func() {
+				t.Run(fmt.Sprintf("%s/%s", w.name, setup), test)
+				<-places
+			})
 		}
 	}
 }

@@ -10,3 +10,5 @@ sed -i 's/^end$/  config.active_job.queue_adapter = :qserver\nend/' config/envir
 sed -i 's/config.eager_load = true/config.eager_load = !ENV["TEST_LAZY_LOAD"]/' config/environments/production.rb
 cp ../conformance_job.rb app/jobs
 bundle install --local
+# The first boot fills Bootsnap's cache and takes more than twice as long, so no test should wait for it.
+RAILS_ENV=production DATABASE_URL=sqlite3::memory: bin/rails runner ActiveRecord::Base.connection
