@@ -15,7 +15,7 @@ import (
 // BenchmarkTargetPlainAcks counts the losses of shared clients, which depend on the timing.
 func TestPlainWorkers(t *testing.T) {
 	t.Parallel()
-	load := plainWorkload{jobs: 30, duration: 20 * time.Millisecond, failOnce: 2, failAlways: 1, kills: 1}
+	load := plainWorkload{jobs: 30, duration: 20 * time.Millisecond, failOnce: 2, failAlways: 1, kills: 1, refill: true}
 	workers := plainWorkers(t)
 	servers := startPlainServers(t, harness.Binary(t), secureCluster)
 

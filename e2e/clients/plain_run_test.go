@@ -28,6 +28,8 @@ type plainWorkload struct {
 
 	failOnce, failAlways int // numbers of jobs
 	kills                int // jobs in whose first attempt the worker's process gets SIGKILL; it is then restarted
+
+	refill bool // see plainRun.refillIfIdle
 }
 
 // plainResult counts the jobs of a run.
@@ -48,6 +50,7 @@ func (r plainResult) String() string {
 type plainJob struct {
 	duration                      time.Duration
 	failsOnce, failsAlways, kills bool
+	extra                         bool // added by refillIfIdle, so its success is no progress
 
 	attempts, successes int
 }
@@ -92,6 +95,9 @@ func runPlainWorker(t testing.TB, w plainWorker, route plainRoute, load plainWor
 			doomed.Kill()
 			processes = append(processes, r.startProcess())
 		case <-time.After(time.Second):
+			if load.refill {
+				r.refillIfIdle(load.duration)
+			}
 		}
 	}
 
@@ -128,6 +134,31 @@ func (r *plainRun) enqueue(load plainWorkload, seed uint64) {
 		r.jobs[body] = job
 	}
 	enqueueAll(r.t, r.route.server, r.route.queue, 0, bodies...)
+}
+
+// refillIfIdle enqueues a job for each of the worker's connections, if it has several and they are all idle. A connection whose
+// first job has failed keeps it until its next ack, and the others may have left it no job to ack.
+func (r *plainRun) refillIfIdle(duration time.Duration) {
+	connections := max(r.worker.processes, r.worker.threads)
+	if r.worker.shared || connections < 2 || r.route.server.State(r.t, r.route.queue).Ready > 0 {
+		return
+	}
+
+	const idleAfter = 3 * time.Second // longer than the pause in which the server tests a client
+	var bodies []string
+	r.mu.Lock()
+	if r.running == 0 && !r.lastAttempt.IsZero() && time.Since(r.lastAttempt) > idleAfter {
+		for range connections {
+			body := strconv.Itoa(len(r.jobs) + 1)
+			r.jobs[body] = &plainJob{duration: duration, extra: true}
+			bodies = append(bodies, body)
+		}
+	}
+	r.mu.Unlock()
+
+	if len(bodies) > 0 {
+		enqueueAll(r.t, r.route.server, r.route.queue, 0, bodies...)
+	}
 }
 
 func (r *plainRun) startProcess() *plainProcess {
@@ -208,7 +239,7 @@ func (r *plainRun) endAttempt(process *plainProcess, job *plainJob) (succeeded, 
 	}
 
 	job.successes++
-	if job.successes == 1 {
+	if job.successes == 1 && !job.extra {
 		r.lastProgress = time.Now()
 	}
 	return true, false
