@@ -76,7 +76,7 @@ func TestAnswers(t *testing.T) {
 
 // TestCluster measures real clusters for a moment.
 func TestCluster(t *testing.T) {
-	testmode.SkipIfShort(t, "it builds the server and starts clusters")
+	testmode.NeedFull(t) // it builds the server and starts clusters
 	t.Setenv(actAsServer, "")
 	for _, tt := range []struct {
 		args []string

@@ -45,7 +45,7 @@ func TestFsyncDelay(t *testing.T) {
 	self, _ := os.Executable()
 	e := &env{dir: t.TempDir(), binary: self, fsyncDelay: 100 * time.Millisecond}
 	if err := e.checkFsyncDelay(); err != nil {
-		t.Skip(err)
+		testmode.Missing(t, "%v", err)
 	}
 	t.Run("other calls", testOtherCallsAreNotStopped)
 	t.Run("freeze", testFreezeUnderStrace)

@@ -143,7 +143,7 @@ func TestREADME(t *testing.T) {
 
 // TestInstalled has each peer that is installed keep a few messages, so that its flags and its client are right.
 func TestInstalled(t *testing.T) {
-	testmode.SkipIfShort(t, "it starts a server of each kind")
+	testmode.NeedFull(t) // it starts a server of each kind
 	for _, word := range []string{"memcached", "memcached/each", "beanstalkd/each", "beanstalkd/50ms", "redis/always", "redis/everysec", "jetstream/default"} {
 		t.Run(word, func(t *testing.T) {
 			t.Parallel()

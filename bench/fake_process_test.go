@@ -123,7 +123,7 @@ func (f *fakeQueue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func TestWatchedScenarios(t *testing.T) {
 	if !onLinux {
-		t.Skip("not applicable: only Linux has /proc, from which memory is read")
+		t.Skip("only Linux has /proc, from which memory is read")
 	}
 	for _, tt := range []struct {
 		args []string
@@ -165,7 +165,7 @@ func benchFake(t *testing.T, args ...string) (string, error) {
 // TestWatchedScenariosCheck shows each scenario that starts its servers one that does wrong with a message.
 func TestWatchedScenariosCheck(t *testing.T) {
 	if !onLinux {
-		t.Skip("not applicable: only Linux has /proc, from which memory is read")
+		t.Skip("only Linux has /proc, from which memory is read")
 	}
 	for _, tt := range []struct {
 		name    string

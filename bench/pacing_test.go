@@ -85,7 +85,7 @@ func openPacingEnv(b *testing.B) *env {
 		b.Fatal(err)
 	}
 	if e.before == "" {
-		b.Skip("left out: it needs release 1.8, as in -pacing.flags '-before /tmp/qserver-1.8'")
+		b.Skip("it needs release 1.8, as in -pacing.flags '-before /tmp/qserver-1.8'")
 	}
 
 	if *pacingJournal {

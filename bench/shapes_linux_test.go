@@ -21,7 +21,7 @@ func TestShapes(t *testing.T) {
 		"-servers redis/always -n 451":    {"queues 451 redis/always, list", "delays 451 redis/always, sorted set"},
 	} {
 		t.Run(flags, func(t *testing.T) {
-			testmode.SkipIfShort(t, "it starts real servers")
+			testmode.NeedFull(t) // it starts real servers
 			if strings.Contains(flags, "redis") {
 				testmode.NeedProgram(t, "redis-server")
 			}

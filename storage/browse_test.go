@@ -228,7 +228,7 @@ func TestMessagesWithLargeBodies(t *testing.T) {
 
 // A search ends when it has looked at enough, and goes on where it ended.
 func TestMessagesSearchAPartAtATime(t *testing.T) {
-	testmode.SkipIfShort(t, "110,000 messages take a second")
+	testmode.NeedFull(t) // 110,000 messages take a second
 	s := open(t, t.TempDir(), storage.Options{SegmentBytes: 32 << 20})
 	putMany(t, s, "q", 110_000, 1)
 	page, err := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{Text: "m109999 "}, "", 10)

@@ -106,7 +106,7 @@ func lead(t *testing.T, f *fakeConsensus, o storage.Options) *storage.Store {
 }
 
 // The leader of a cluster does what the model says, whether acks are answered early or late, and its follower has the same messages.
-func TestModelOfClusterMatrix(t *testing.T) {
+func TestModelOfCluster(t *testing.T) {
 	for name, mode := range map[string]storage.SyncMode{"enqueue": storage.SyncEnqueue, "always": storage.SyncAlways} {
 		t.Run(name, func(t *testing.T) {
 			testModel(t, modelRun{sync: mode, cluster: &fakeConsensus{}})

@@ -19,7 +19,7 @@ import (
 
 var (
 	_            = testmode.SeedFlag("damage.seed")
-	damageRounds = flag.Int("damage.rounds", 0, "how often a folder is damaged; 0: up to 200, by testmode.Simulation")
+	damageRounds = flag.Int("damage.rounds", 0, "how often a folder is damaged; 0: up to 200, by testmode.Size")
 )
 
 // wantChecked runs Check, which must find no problem, these queues, and so many rows in the tree (-1: any number).
@@ -188,12 +188,12 @@ func injure(t *testing.T, rng *rand.Rand, path string) injury {
 	return x
 }
 
-// TestDamageMatrix damages one file of a folder in one place: it is refused or cut or does not matter, never served as if
+// TestDamage damages one file of a folder in one place: it is refused or cut or does not matter, never served as if
 // it were right; Check finds it; after Repair the folder opens, and what lay elsewhere is there.
-func TestDamageMatrix(t *testing.T) {
+func TestDamage(t *testing.T) {
 	rounds := *damageRounds
 	if rounds == 0 {
-		rounds = testmode.Simulation(t, 200, 60, 8)
+		rounds = testmode.Size(200, 8)
 	}
 	for _, ended := range []bool{false, true} {
 		for _, part := range []string{"tree", "log"} {
@@ -225,7 +225,7 @@ type damaged struct {
 
 func (d *damaged) fatal(format string, args ...any) {
 	d.t.Helper()
-	d.t.Fatalf("%s, %s, bytes %d to %d: %s\nseed %d; again: QSERVER_TEST_LEVEL=all go test ./storage -run '%s' -damage.seed=%d", filepath.Base(d.x.file), d.x.what,
+	d.t.Fatalf("%s, %s, bytes %d to %d: %s\nseed %d; again: QSERVER_TEST_FULL=1 go test ./storage -run '%s' -damage.seed=%d", filepath.Base(d.x.file), d.x.what,
 		d.x.from, d.x.to, fmt.Sprintf(format, args...), d.seed, d.t.Name(), d.seed)
 }
 

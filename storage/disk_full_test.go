@@ -88,7 +88,7 @@ func TestFullDisk(t *testing.T) {
 	for _, size := range []int{200, 5000, 100 << 10} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			if testmode.Reduced() && size < 5000 {
-				t.Skip("left out: small messages take seconds to fill a disk: run without -race")
+				t.Skip("small messages take seconds to fill a disk: set QSERVER_TEST_FULL=1, and run without -race")
 			}
 			disk, _ := testdisk.Small(t, 24<<20)
 			dir := filepath.Join(disk, "data")

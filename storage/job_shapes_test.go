@@ -35,7 +35,7 @@ func TestJobShapes(t *testing.T) {
 }
 
 func TestJobShapesOfSlowTests(t *testing.T) {
-	testmode.SkipIfShort(t, "it is slow")
+	testmode.NeedFull(t)
 	testshape.Run(t, []testshape.Shape{testshape.Grouped, testshape.Many},
 		TestReadsBehindExpiredMessages, TestDueBacklogStaysOnDisk,
 		TestLeasesSurvive, TestKilledWhileHeld, TestRestartKeepsOrderAndReserved, TestPromotedBeforeItsCheckpoint,

@@ -214,11 +214,11 @@ func genBatchOps(seed uint64, ops []modelOp) []modelOp {
 	return append(all, modelOp{Verb: "closebatch"}, modelOp{Verb: "closebatch", Records: 1})
 }
 
-func TestModelOfBatchesMatrix(t *testing.T) {
+func TestModelOfBatches(t *testing.T) {
 	for name, cluster := range map[string]*fakeConsensus{"with a slave": nil, "in a cluster": {}} {
 		t.Run(name, func(t *testing.T) {
 			setup, first := modelRun{variant: modelVariant{keyed: true, window: 1}, cluster: cluster}, testmode.Seed(t)
-			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 20, 6, 1)) {
+			for i := range cmp.Or(*modelRuns, testmode.Size[uint64](20, 1)) {
 				if ops := genBatchOps(first+i, genKeyOps(first+i, genModelOps(first+i))); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)
 					t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)

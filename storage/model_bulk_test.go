@@ -204,11 +204,11 @@ func genBulkOps(seed uint64, ops []modelOp) (all []modelOp) {
 	return all
 }
 
-func TestModelOfBulkActionsMatrix(t *testing.T) {
+func TestModelOfBulkActions(t *testing.T) {
 	for name, gen := range map[string]func(uint64) []modelOp{"plain": genModelOps, "with groups": genGroupOps} {
 		t.Run(name, func(t *testing.T) {
 			setup, first := modelRun{variant: modelVariant{keyed: true, grouped: name != "plain"}}, testmode.Seed(t)
-			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 10, 4, 1)) {
+			for i := range cmp.Or(*modelRuns, testmode.Size[uint64](10, 1)) {
 				if ops := genBulkOps(first+i, genKeyOps(first+i, gen(first+i))); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)
 					t.Fatalf("seed %d: %v\nafter %v", first+i, err, ops)

@@ -271,8 +271,8 @@ func TestGateModel(t *testing.T) {
 	})
 	flag.Set("rapid.seed", fmt.Sprint(testmode.Seed(t)))
 	flag.Set("rapid.nofailfile", "true") // the seed repeats a failure
-	if testmode.Reduced() && !testing.Short() {
-		flag.Set("rapid.checks", "20") // as with -short
+	if testmode.Reduced() {
+		flag.Set("rapid.checks", "20")
 	}
 	rapid.Check(t, func(rt *rapid.T) {
 		ops := rapid.SliceOfN(one, 50, 150).Draw(rt, "ops")

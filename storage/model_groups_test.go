@@ -250,7 +250,7 @@ func withGroupRates(seed uint64, plain []modelOp) (ops []modelOp) {
 	return append(ops, modelOp{Verb: "grouprate", Queue: "a"})
 }
 
-func TestModelOfGroupsMatrix(t *testing.T) {
+func TestModelOfGroups(t *testing.T) {
 	for name, setup := range map[string]modelRun{
 		"remembered":     {variant: modelVariant{longSkips: true}},
 		"window of 1":    {variant: modelVariant{longSkips: true, window: 1, groupBytes: -1}},
@@ -261,7 +261,7 @@ func TestModelOfGroupsMatrix(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			setup.variant.grouped = true
 			first, own := testmode.Seed(t), 1000*uint64(len(name))
-			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 24, 6, 1)) {
+			for i := range cmp.Or(*modelRuns, testmode.Size[uint64](24, 1)) {
 				seed := first + i + own
 				if ops := withGroupRates(seed, genGroupOps(seed)); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)

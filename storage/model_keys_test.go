@@ -239,7 +239,7 @@ func genKeyOps(seed uint64, ops []modelOp) (keyed []modelOp) {
 	return keyed
 }
 
-func TestModelOfKeysMatrix(t *testing.T) {
+func TestModelOfKeys(t *testing.T) {
 	for name, setup := range map[string]modelRun{
 		"plain":        {},
 		"window of 1":  {variant: modelVariant{window: 1}, sync: storage.SyncNever},
@@ -253,7 +253,7 @@ func TestModelOfKeysMatrix(t *testing.T) {
 				gen = genGroupOps
 			}
 			first, own := testmode.Seed(t), 1000*uint64(len(name))
-			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 20, 6, 1)) {
+			for i := range cmp.Or(*modelRuns, testmode.Size[uint64](20, 1)) {
 				if ops := genKeyOps(first+i, gen(first+i+own)); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)
 					t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)

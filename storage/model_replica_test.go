@@ -225,9 +225,9 @@ func (r *modelRun) compareReplica() error {
 	return nil
 }
 
-// TestModelOfColdMessagesMatrix sends every kind of record to a message that only one store has in memory, then a second record, then promotes
+// TestModelOfColdMessages sends every kind of record to a message that only one store has in memory, then a second record, then promotes
 // the replica. The random model reaches these cases too, but rarely.
-func TestModelOfColdMessagesMatrix(t *testing.T) {
+func TestModelOfColdMessages(t *testing.T) {
 	op := func(verb string, n int, replica string) modelOp {
 		return modelOp{Verb: verb, Queue: "a", N: n, Replica: replica, Records: 1}
 	}
@@ -249,7 +249,7 @@ func TestModelOfColdMessagesMatrix(t *testing.T) {
 			if testmode.Reduced() && j%len(starts) != i { // each change with one of the starts
 				continue
 			}
-			for run := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 3, 2, 1)) {
+			for run := range cmp.Or(*modelRuns, testmode.Size[uint64](3, 1)) {
 				ops := slices.Clone(starts[name])
 				for _, change := range []modelOp{first, changes[rng.IntN(len(changes))]} {
 					change.Replica = "all"

@@ -354,11 +354,11 @@ func genModelOps(seed uint64) []modelOp {
 	return ops
 }
 
-func TestModelMatrix(t *testing.T) { testModel(t, modelRun{}) }
+func TestModel(t *testing.T) { testModel(t, modelRun{}) }
 
 func testModel(t *testing.T, setup modelRun) {
 	first := testmode.Seed(t)
-	for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 100, 30, 6)) {
+	for i := range cmp.Or(*modelRuns, testmode.Size[uint64](100, 6)) {
 		if ops := genModelOps(first + i); playModel(t, setup, ops) != nil {
 			ops, err := shrinkModel(t, setup, ops)
 			t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)

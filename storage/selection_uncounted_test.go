@@ -41,7 +41,7 @@ func TestSelectionOfWaitingSparesJobThatWasRunning(t *testing.T) {
 
 func TestSelectionTooLargeToStoreSparesUncountedAfterFailover(t *testing.T) {
 	if testmode.Reduced() {
-		t.Skip("left out: it needs 50,001 messages: set QSERVER_TEST_LEVEL=all, and run without -race")
+		t.Skip("it needs 50,001 messages: set QSERVER_TEST_FULL=1, and run without -race")
 	}
 	withKeys(t, func(k *keyTest) {
 		const n = 50_001

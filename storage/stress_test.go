@@ -8,15 +8,16 @@ import (
 	"math"
 	"math/rand/v2"
 	"path/filepath"
-	"qserver/e2e/support/testmode"
-	"qserver/storage"
-	"qserver/storage/offline"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"qserver/e2e/support/testmode"
+	"qserver/storage"
+	"qserver/storage/offline"
 )
 
 var (
@@ -71,10 +72,7 @@ func (x *stress) rest(d time.Duration) {
 func TestStress(t *testing.T) {
 	length := *stressTime
 	if length == 0 {
-		length = 3 * time.Second
-		if testmode.Short() {
-			length = 300 * time.Millisecond
-		}
+		length = testmode.Size(3*time.Second, 300*time.Millisecond)
 	}
 	for i, o := range []storage.Options{
 		{Sync: storage.SyncNever, Window: 8, Memory: 512 << 10},

@@ -27,13 +27,13 @@ const (
 	steadyClasses = 20
 )
 
-// TestFiveYearsMatrix runs short-lived queues, classes, errors, pauses and recurring jobs beside a steady queue, on a server
+// TestFiveYears runs short-lived queues, classes, errors, pauses and recurring jobs beside a steady queue, on a server
 // that never restarts. For the last rounds, a new server runs only the steady queue, and both must then answer alike.
 //
 // A round is one busy minute. The servers are suspended between rounds, because their timers tick every second.
-func TestFiveYearsMatrix(t *testing.T) {
+func TestFiveYears(t *testing.T) {
 	const sharedRounds = 3
-	weeksPerRound := testmode.Simulation(t, 1, 10, 10)
+	weeksPerRound := testmode.Size(1, 10)
 	allRounds := 5 * 52 / weeksPerRound
 	rounds := testmode.Size(allRounds, 2*sharedRounds)
 	queuesPerRound := testmode.Size(70, 10)

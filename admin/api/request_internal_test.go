@@ -30,7 +30,7 @@ func TestDecodeStrictAgreesWithPackageJSON(t *testing.T) {
 
 func TestDecodeStrictAllocatesOnlyTheMessage(t *testing.T) {
 	if testmode.Race {
-		t.Skip("not applicable: the race detector empties pools")
+		t.Skip("the race detector empties pools")
 	}
 
 	for _, text := range [][]byte{[]byte(`{"body_base64":"aGk="}`), []byte(`{"body":"hello"}`)} {

@@ -23,7 +23,7 @@ func TestRedriveStops(t *testing.T) {
 	})
 	t.Run("closed terminal", func(t *testing.T) {
 		if signal.Ignored(syscall.SIGHUP) {
-			t.Skip("not applicable: SIGHUP is ignored: run the test without nohup")
+			t.Skip("SIGHUP is ignored: run the test without nohup")
 		}
 		testRedriveStops(t, t.Context(), func() { syscall.Kill(os.Getpid(), syscall.SIGHUP) })
 	})

@@ -167,7 +167,7 @@ func TestNoUDP(t *testing.T) {
 	n := harness.StartNode(t)
 	fds, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", n.Pid))
 	if err != nil || len(fds) == 0 {
-		t.Skip("not applicable: only Linux has /proc, from which the sockets are read")
+		t.Skip("only Linux has /proc, from which the sockets are read")
 	}
 	tables := map[string]string{}
 	for _, table := range []string{"udp", "udp6", "udplite", "tcp"} {

@@ -17,9 +17,9 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-// TestGomemcacheSmoke runs testContract with gomemcache, in this process. It shows neither version nor stats, and its map of what
+// TestGomemcache runs testContract with gomemcache, in this process. It shows neither version nor stats, and its map of what
 // several keys answered can't hold a list.
-func TestGomemcacheSmoke(t *testing.T) {
+func TestGomemcache(t *testing.T) {
 	t.Parallel()
 	c := clientCase{
 		name: "gomemcache", lease: true, noBatch: true, flags: 1<<32 - 1,

@@ -44,7 +44,7 @@ func compileJava(t testing.TB, source string) []string {
 	t.Helper()
 	testmode.NeedProgram(t, "javac")
 	if _, err := os.Stat(spymemcached); err != nil {
-		t.Skip("spymemcached (libspymemcached-java on Debian) is not installed: scripts/install-test-tools installs it")
+		testmode.NotInstalled(t, "spymemcached (libspymemcached-java on Debian)")
 	}
 
 	classes := t.TempDir()

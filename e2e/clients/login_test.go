@@ -381,7 +381,7 @@ func needSASL(t testing.TB, program string) string {
 			return program
 		}
 	}
-	t.Skip("libsasl2 with PLAIN (libsasl2-modules on Debian) is not installed: scripts/install-test-tools installs it")
+	testmode.NotInstalled(t, "libsasl2 with PLAIN (libsasl2-modules on Debian)")
 	return ""
 }
 

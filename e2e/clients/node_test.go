@@ -34,14 +34,10 @@ func TestNodeClients(t *testing.T) {
 // have this one.
 func needNode(t testing.TB, module string) []string {
 	t.Helper()
-	testmode.Integration(t, "node")
-	command := []string{"env", "node"}
-	if cache, err := os.UserCacheDir(); err == nil {
-		modules := filepath.Join(cache, "qserver-tests", "node_modules") + string(os.PathListSeparator) + os.Getenv("NODE_PATH")
-		command = []string{"env", "NODE_PATH=" + modules, "node"}
-	}
+	modules := filepath.Join(harness.ToolsDir(), "node_modules") + string(os.PathListSeparator) + os.Getenv("NODE_PATH")
+	command := []string{"env", "NODE_PATH=" + modules, "node"}
 	if harness.BoundedCommand(t, command[0], append(command[1:], "-e", "require('"+module+"')")...).Run() != nil {
-		t.Skipf("node with %s is not installed: scripts/install-test-tools installs it", module)
+		testmode.NotInstalled(t, "node with "+module)
 	}
 	return command
 }

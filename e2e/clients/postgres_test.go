@@ -15,10 +15,9 @@ import (
 
 func startPostgres(t *testing.T) *harness.Postgres {
 	t.Helper()
-	testmode.Integration(t, "PostgreSQL")
 	control, _ := filepath.Glob("/usr/share/postgresql/*/extension/pgmemcache.control")
 	if len(control) == 0 {
-		t.Skip("PostgreSQL with pgmemcache (postgresql-15-pgmemcache on Debian) is not installed: scripts/install-test-tools installs it")
+		testmode.NotInstalled(t, "PostgreSQL with pgmemcache (postgresql-15-pgmemcache on Debian)")
 	}
 	version := filepath.Base(filepath.Dir(filepath.Dir(control[0])))
 	return harness.StartPostgres(t, "/usr/lib/postgresql/"+version+"/bin")

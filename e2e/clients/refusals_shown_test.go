@@ -124,7 +124,7 @@ func refusedLibraries() []refusedLibrary {
 	java := func(t *testing.T) []string {
 		testmode.NeedProgram(t, "javac")
 		if _, err := os.Stat(spymemcached); err != nil {
-			t.Skip("spymemcached (libspymemcached-java on Debian) is not installed: scripts/install-test-tools installs it")
+			testmode.NotInstalled(t, "spymemcached (libspymemcached-java on Debian)")
 		}
 		return []string{"java", "-XX:TieredStopAtLevel=1", "-cp", spymemcached, "testdata/Refused.java"}
 	}

@@ -4,7 +4,6 @@ package compat
 
 import (
 	"maps"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -37,9 +36,7 @@ func describeClient(t *testing.T, root, language string) names {
 	l := clientLanguages[language]
 	dir, err := filepath.Abs(filepath.Join(root, "clients", language))
 	must(t, err)
-	cache, err := os.UserCacheDir()
-	must(t, err)
-	typescript := filepath.Join(cache, "qserver-tests", "node_modules", "typescript")
+	typescript := filepath.Join(harness.ToolsDir(), "node_modules", "typescript")
 	if language == "node" {
 		harness.Need(t, "TypeScript", "-d", typescript, "test")
 	}

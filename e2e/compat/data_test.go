@@ -71,7 +71,7 @@ func startsWhole(t *testing.T, s *server, release string) {
 	mustRun(t, binary, "check", dir)
 }
 
-func TestDataOpensWholeSmoke(t *testing.T) {
+func TestDataOpensWhole(t *testing.T) {
 	parallel(t)
 	forEach(t, releases, func(t *testing.T, release string) {
 		if *golden.Update {

@@ -7,8 +7,7 @@
 //
 //   - Data is checked for every release, forever. Start with data_test.go.
 //   - Interfaces are compared only with the previous release, and only as far as promise_test.go says.
-//   - Rolling upgrades and downgrades run only the previous release. They build it from git history, and are skipped if
-//     there is none. QSERVER_TEST_RELEASES may name a directory of prebuilt binaries, qserver-COMMIT.
+//   - Rolling upgrades and downgrades run only the previous release. They build it from the git history.
 //
 // The recorded clusters use ports 17351 to 17353, so concurrent runs can collide. The recorded delays, holds and dedup
 // IDs expire in December 2036, and must be recorded again before then.

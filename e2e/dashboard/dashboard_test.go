@@ -37,15 +37,14 @@ var (
 	}
 )
 
-// TestDashboardPagesMatrix looks at each page in both languages, light and dark, on a desktop and a phone, with messages that try to break out.
-func TestDashboardPagesMatrix(t *testing.T) {
+// TestDashboardPages looks at each page in both languages, light and dark, on a desktop and a phone, with messages that try to break out.
+func TestDashboardPages(t *testing.T) {
 	t.Parallel()
 	t.Run("each language and screen", func(t *testing.T) {
-		testmode.Divide(t, false)
 		checkPages(t, look{"en", "light", false}, look{"ja", "dark", true})
 	})
 	t.Run("each language on the other screen", func(t *testing.T) {
-		testmode.Divide(t, true)
+		testmode.NeedFull(t)
 		checkPages(t, look{"ja", "light", false}, look{"en", "dark", true})
 	})
 }

@@ -26,7 +26,7 @@ func startFollower(t testing.TB, serverFlags ...string) *harness.Process {
 func findCertutil(t testing.TB) string {
 	t.Helper()
 	if runtime.GOOS != "linux" {
-		t.Skip("not applicable: only on Linux does Chromium take its CAs from a directory")
+		t.Skip("only on Linux does Chromium take its CAs from a directory")
 	}
 	return testmode.NeedProgram(t, "certutil")
 }

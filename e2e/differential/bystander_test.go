@@ -39,8 +39,8 @@ func bystanderTable(t *testing.T, alarms ...falseAlarm) {
 	t.Parallel()
 	for _, alarm := range alarms {
 		t.Run(alarm.name, func(t *testing.T) {
-			if !alarm.inCI { // the matrix plays the whole table
-				testmode.Divide(t, true /* isRepetition */)
+			if !alarm.inCI { // a full run plays the whole table
+				testmode.NeedFull(t)
 			}
 			t.Parallel()
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestBystandersOfCeleryMatrix(t *testing.T) {
+func TestBystandersOfCelery(t *testing.T) {
 	const addTenant = "CREATE DATABASE tenant OWNER app;"
 
 	// The worker only builds reports from a replica, and one task writes by mistake.

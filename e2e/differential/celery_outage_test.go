@@ -12,7 +12,7 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-func TestOutagesOfCeleryMatrix(t *testing.T) {
+func TestOutagesOfCelery(t *testing.T) {
 	redisBackend := celeryOutage("Redis backend", "redis", "prefork", redisStore)
 	redisBackend.ciFault = "read-only"
 
@@ -24,14 +24,14 @@ func TestOutagesOfCeleryMatrix(t *testing.T) {
 	)
 }
 
-// TestCeleryWithoutDatabaseMatrix repeats two cases of the package's unit tests with a real Django and PostgreSQL.
-func TestCeleryWithoutDatabaseMatrix(t *testing.T) {
+// TestCeleryWithoutDatabase repeats two cases of the package's unit tests with a real Django and PostgreSQL.
+func TestCeleryWithoutDatabase(t *testing.T) {
 	t.Parallel()
 	stopped := postgresFaults[0]
 
 	for _, use := range []string{"django-tenants", "django-early-acks"} {
 		t.Run(use, func(t *testing.T) {
-			testmode.Divide(t, true /* isRepetition */)
+			testmode.NeedFull(t)
 			t.Parallel()
 
 			app := celeryOutage(use, use, "prefork", postgresStore)

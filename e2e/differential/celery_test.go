@@ -15,7 +15,7 @@ import (
 )
 
 // The expected outcomes on Redis are those of Celery 5.6.3.
-func TestCeleryMatrix(t *testing.T) { compare(t, "celery.md", celeryScenarios) }
+func TestCelery(t *testing.T) { compare(t, "celery.md", celeryScenarios) }
 
 const (
 	celeryBacklog  = 20 // as in produce.py

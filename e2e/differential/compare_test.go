@@ -45,7 +45,9 @@ func compare(t *testing.T, page string, scenarios []scenario) {
 		}
 		for _, b := range []backend{redis, qserver} {
 			t.Run(s.name+"/"+string(b), func(t *testing.T) {
-				testmode.Divide(t, b == redis)
+				if b == redis {
+					testmode.NeedFull(t)
+				}
 				t.Parallel()
 				if err := s.check(b, s.outcome(t, b)); err != nil {
 					t.Error(err)

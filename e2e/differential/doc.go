@@ -21,14 +21,14 @@
 // Each scenario records its outcome on Redis. qserver must have the same one, unless the scenario declares an improvement, or
 // a limit that the framework's page states.
 //
-// CI plays the scenarios on qserver. scripts/test matrix plays them on Redis, which verifies the recorded outcomes.
+// CI plays the scenarios on qserver. A full run also plays them on Redis, which verifies the recorded outcomes.
 //
 // # Outages
 //
 // outageTable breaks an application's PostgreSQL or Redis in each way for ten seconds, and counts the jobs that fail or vanish.
-// The control keeps its queue in that store. CI plays one row for each framework, and scripts/test matrix the rest.
+// The control keeps its queue in that store. CI plays one row for each framework, and a full run all of them.
 //
-// TestRetriesInAnOutageMatrix stops PostgreSQL while the backlog consists of each framework's own retries.
+// TestRetriesInAnOutage stops PostgreSQL while the backlog consists of each framework's own retries.
 //
 // bystanderTable is its second half, in which a store only appears to be down. One job fails, and the ten behind it must run
 // within ten seconds. Its control is release 1.6 of the client packages, which check no store.
@@ -42,7 +42,7 @@
 //
 // Add it to the framework's table without the field want, and play it on Redis:
 //
-//	QSERVER_TEST_MATRIX=1 go test -v -tags e2e -count=1 ./e2e/differential -run TestRailsMatrix/SIGTERM
+//	QSERVER_TEST_FULL=1 go test -v -tags e2e -count=1 ./e2e/differential -run TestRails/SIGTERM
 //
 // The test fails and prints the outcome. Check that, and copy it into want. The same command without the variable then plays the
 // scenario on qserver.

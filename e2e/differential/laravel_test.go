@@ -11,7 +11,7 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-func TestLaravelMatrix(t *testing.T) {
+func TestLaravel(t *testing.T) {
 	compare(t, "laravel.md", slices.Concat(laravelJobScenarios, laravelWorkerScenarios, laravelNeighbourScenarios))
 }
 

@@ -56,12 +56,12 @@ func phpRetriedJob(write string) string {
 	return phpOutageJob(`note("attempt $i"); if (!isOpen("failed$i")) { open("failed$i"); throw new \Exception(); } ` + write)
 }
 
-// TestRetriesInAnOutageMatrix stops PostgreSQL while every job of the backlog is a retry on its last attempt.
-func TestRetriesInAnOutageMatrix(t *testing.T) {
+// TestRetriesInAnOutage stops PostgreSQL while every job of the backlog is a retry on its last attempt.
+func TestRetriesInAnOutage(t *testing.T) {
 	t.Parallel()
 	for _, app := range retryingApps {
 		t.Run(app.name, func(t *testing.T) {
-			testmode.Divide(t, true /* isRepetition */)
+			testmode.NeedFull(t)
 			t.Parallel()
 
 			o := newOutage(t, qserver, postgresStore)

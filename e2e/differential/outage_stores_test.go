@@ -104,10 +104,9 @@ func redisSetting(name, faulty, normal string) func(*outage) func() {
 // startPostgres starts a PostgreSQL with the database app, which belongs to the ordinary user app.
 func (r *run) startPostgres() *harness.Postgres {
 	r.Helper()
-	testmode.Integration(r.T, "PostgreSQL")
 	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(programs) == 0 {
-		r.Skip("PostgreSQL is not installed: scripts/install-test-tools installs it")
+		testmode.NotInstalled(r, "PostgreSQL")
 	}
 
 	postgres := harness.StartPostgres(r.T, filepath.Dir(programs[0]))

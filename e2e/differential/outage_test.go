@@ -65,8 +65,8 @@ func outageTable(t *testing.T, apps ...outageApp) {
 		for _, f := range faults[app.store] {
 			for _, b := range []backend{backend(app.store), qserver} {
 				t.Run(app.name+"/"+f.name+"/"+string(b), func(t *testing.T) {
-					if b != qserver || f.name != app.ciFault { // the matrix plays that row too, at its full length
-						testmode.Divide(t, true /* isRepetition */)
+					if b != qserver || f.name != app.ciFault { // a full run plays every row, with a longer outage
+						testmode.NeedFull(t)
 					}
 					t.Parallel()
 
@@ -129,7 +129,7 @@ func (o *outage) play(app outageApp, f fault) {
 	o.open("down")
 	o.until("the end of the outage", func() bool {
 		o.supervise(app.worker)
-		if testmode.Matrix() {
+		if testmode.Full() {
 			return time.Since(began) > outageLength
 		}
 		return strings.Contains(o.workerOutput(), "does not accept writes") // CI has no time to spare

@@ -115,7 +115,7 @@ func phpDemoteRedis(o *outage) {
 	o.redisCLI("REPLICAOF", "127.0.0.1", harness.PortOf(harness.FreeAddress(o.T)))
 }
 
-func TestBystandersOfLaravelMatrix(t *testing.T) {
+func TestBystandersOfLaravel(t *testing.T) {
 	f := phpLaravel
 	login := func(user string) string {
 		return `config(["database.connections.pgsql.username" => "` + user + `"]); DB::purge(); ` + f.query
@@ -145,7 +145,7 @@ func TestBystandersOfLaravelMatrix(t *testing.T) {
 		replica("write to a replica", `app("redis")->set("key", 1);`, true /* foolsCheck */))...)
 }
 
-func TestBystandersOfSymfonyMatrix(t *testing.T) {
+func TestBystandersOfSymfony(t *testing.T) {
 	f := phpSymfony
 	alarms := f.sharedAlarms()
 	alarms[0].inCI = true
@@ -168,7 +168,7 @@ func TestBystandersOfSymfonyMatrix(t *testing.T) {
 
 // Three jobs in an earlier queue write to a replica. From the third pause on, one of them is always ready. A single process
 // must get past them, because a service manager gives up on a worker that keeps exiting.
-func TestPHPBadJobsInAnEarlierQueueMatrix(t *testing.T) {
+func TestPHPBadJobsInAnEarlierQueue(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*outage) *harness.Process{
 		"Laravel": func(o *outage) *harness.Process {
@@ -187,7 +187,7 @@ func TestPHPBadJobsInAnEarlierQueueMatrix(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testmode.Divide(t, true /* isRepetition */) // of the package's own tests
+			testmode.NeedFull(t) // of the package's own tests
 			t.Parallel()
 			o := newOutage(t, qserver, redisStore)
 			o.env = append(o.env, "LOCK_DSN="+o.redis.url())
@@ -203,7 +203,7 @@ func TestPHPBadJobsInAnEarlierQueueMatrix(t *testing.T) {
 }
 
 // A deploy must be able to replace a worker that waits with an old password.
-func TestPHPPausedWorkerExitsMatrix(t *testing.T) {
+func TestPHPPausedWorkerExits(t *testing.T) {
 	t.Parallel()
 	laravel := func(cache string, options ...string) func(*outage) *exec.Cmd {
 		return func(o *outage) *exec.Cmd {
@@ -241,7 +241,9 @@ func TestPHPPausedWorkerExitsMatrix(t *testing.T) {
 		{"--time-limit", phpSymfony, symfony("--time-limit=6"), phpChangePassword, nil},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			testmode.Divide(t, test.then == nil /* isRepetition */)
+			if test.then == nil {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			o := newOutage(t, qserver, postgresStore)
 			o.sql("CREATE TABLE cache (key text PRIMARY KEY, value text, expiration int)")

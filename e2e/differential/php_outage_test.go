@@ -28,7 +28,7 @@ func phpCount(o *outage, reply string) int {
 	return n
 }
 
-func TestOutagesOfLaravelMatrix(t *testing.T) {
+func TestOutagesOfLaravel(t *testing.T) {
 	worker := func(cache string) func(*outage) *exec.Cmd {
 		return func(o *outage) *exec.Cmd {
 			return phpWithEnv(laravelArtisan(o.run, "queue:work", "--sleep=0.05", "--timeout=0"), "CACHE_STORE="+cache)
@@ -75,7 +75,7 @@ func symfonyOutageEnv(o *outage, cmd *exec.Cmd) *exec.Cmd {
 	return cmd
 }
 
-func TestOutagesOfSymfonyMatrix(t *testing.T) {
+func TestOutagesOfSymfony(t *testing.T) {
 	produce := func(o *outage, write string) {
 		o.finish(symfonyOutageEnv(o, symfonyConsole(o.run, "app:run", `foreach (range(1, getenv('TEST_JOBS')) as $i) {
 			$this->send(new Task('job', `+phpOutageJob(write)+`), 'plain');

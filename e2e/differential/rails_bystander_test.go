@@ -18,7 +18,7 @@ import (
 const railsDisableLogin = `CREATE FUNCTION disable_login() RETURNS void SECURITY DEFINER LANGUAGE sql
 	AS 'ALTER ROLE app NOLOGIN'`
 
-func TestBystandersOfRailsMatrix(t *testing.T) {
+func TestBystandersOfRails(t *testing.T) {
 	tenant := railsFalseAlarm("dropped tenant database", "DroppedTenantJob", 1, "")
 	tenant.inCI = true
 
@@ -71,9 +71,9 @@ func railsDeployPassword(o *outage) {
 	o.await("recovered", 1)
 }
 
-// TestRailsWithSentinelMatrix plays a failover in an application that names its master in REDIS_URL, and has no Sidekiq.
-func TestRailsWithSentinelMatrix(t *testing.T) {
-	testmode.Divide(t, true /* isRepetition */)
+// TestRailsWithSentinel plays a failover in an application that names its master in REDIS_URL, and has no Sidekiq.
+func TestRailsWithSentinel(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	o := newOutage(t, qserver, redisStore)
 

@@ -17,8 +17,8 @@ const railsOutageTables = `CREATE TABLE orders (id serial PRIMARY KEY);
 		handler text, last_error text, run_at timestamp, locked_at timestamp, failed_at timestamp, locked_by text,
 		queue text);`
 
-// TestOutagesOfRailsMatrix has Delayed Job and Sidekiq as its controls.
-func TestOutagesOfRailsMatrix(t *testing.T) {
+// TestOutagesOfRails has Delayed Job and Sidekiq as its controls.
+func TestOutagesOfRails(t *testing.T) {
 	discarding := railsOnPostgres("discard_on", "DiscardingJob")
 	discarding.ciFault = "stopped"
 
@@ -34,9 +34,9 @@ func TestOutagesOfRailsMatrix(t *testing.T) {
 	})
 }
 
-// TestRailsWithoutOutageMatrix checks failures that resemble an outage of PostgreSQL. They must neither stop the worker nor be
+// TestRailsWithoutOutage checks failures that resemble an outage of PostgreSQL. They must neither stop the worker nor be
 // repeated forever.
-func TestRailsWithoutOutageMatrix(t *testing.T) {
+func TestRailsWithoutOutage(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name, job, role  string
@@ -47,7 +47,7 @@ func TestRailsWithoutOutageMatrix(t *testing.T) {
 		{"stale connection", "DemotingJob", "LOGIN", 1, railsOutageThreads},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			testmode.Divide(t, true /* isRepetition */) // in CI, the gem's own tests cover these with SQLite
+			testmode.NeedFull(t) // in CI, the gem's own tests cover these with SQLite
 			t.Parallel()
 			o := newOutage(t, qserver, postgresStore)
 			o.env = append(o.env, "TEST_JOBS=12")

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestRailsMatrix(t *testing.T) { compare(t, "rails.md", railsScenarios) }
+func TestRails(t *testing.T) { compare(t, "rails.md", railsScenarios) }
 
 const railsNothingLeft = "left: 0 delayed, 0 dead"
 

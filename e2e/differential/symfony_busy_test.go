@@ -4,8 +4,8 @@ package differential
 
 import "testing"
 
-// TestSymfonyBusyWorkerMatrix combines features, and uses them while a handler is running.
-func TestSymfonyBusyWorkerMatrix(t *testing.T) { compare(t, "symfony.md", symfonyBusyScenarios) }
+// TestSymfonyBusyWorker combines features, and uses them while a handler is running.
+func TestSymfonyBusyWorker(t *testing.T) { compare(t, "symfony.md", symfonyBusyScenarios) }
 
 var symfonyBusyScenarios = []scenario{
 	{

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-func TestSymfonyMatrix(t *testing.T) {
+func TestSymfony(t *testing.T) {
 	compare(t, "symfony.md", slices.Concat(symfonyScenarios, symfonyNeighbourScenarios))
 }
 

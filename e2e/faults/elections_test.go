@@ -187,7 +187,7 @@ func needOwnNetwork(b *testing.B) {
 		b.Fatal(err)
 	}
 	if slices.ContainsFunc(interfaces, func(i net.Interface) bool { return i.Flags&(net.FlagUp|net.FlagLoopback) == net.FlagUp }) {
-		b.Skip("not applicable: run it under unshare -n, after ip link set lo up")
+		b.Skip("run it under unshare -n, after ip link set lo up")
 	}
 }
 

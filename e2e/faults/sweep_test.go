@@ -91,7 +91,7 @@ func TestFound(t *testing.T) {
 // TestSweep runs the trials that -sweep selects. It prints its progress, which go test shows with -v.
 func TestSweep(t *testing.T) {
 	if *selection == "" {
-		t.Skip("left out: scripts/test sweep runs the whole sweep")
+		t.Skip("-sweep selects no trial")
 	}
 	failcall.Need(t)
 
@@ -130,7 +130,6 @@ func TestSweep(t *testing.T) {
 	}
 }
 
-// printProgress prints a line that scripts/test recognizes by its first word.
 func printProgress(name string, points int, count tally, took string) {
 	fmt.Printf("sweep: %-16s %5d points %6d trials %6d reached %6d spared  %s\n",
 		name, points, count.run, count.reached, count.spared, took)

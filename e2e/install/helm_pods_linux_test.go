@@ -19,11 +19,13 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-func TestChartPodsMatrix(t *testing.T) {
+func TestChartPods(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3, 5} {
 		t.Run(fmt.Sprint(nodes, "-nodes"), func(t *testing.T) {
-			testmode.Divide(t, nodes == 5)
+			if nodes == 5 {
+				testmode.NeedFull(t)
+			}
 			isolate(t, func() {
 				s := newSite(t, newSimulatedPlane(t), nodes)
 				s.install()
@@ -45,9 +47,9 @@ func TestMoveFromManifestToChart(t *testing.T) {
 	isolate(t, func() { newSite(t, newSimulatedPlane(t), 3).moveFromManifest() })
 }
 
-// TestChartResizeMatrix follows the manual's steps to change the number of nodes.
-func TestChartResizeMatrix(t *testing.T) {
-	testmode.Divide(t, true)
+// TestChartResize follows the manual's steps to change the number of nodes.
+func TestChartResize(t *testing.T) {
+	testmode.NeedFull(t)
 	isolate(t, func() {
 		s := newSite(t, newSimulatedPlane(t), 1)
 		s.install()

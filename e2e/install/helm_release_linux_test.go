@@ -18,6 +18,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 func TestReleaseChartOnControlPlane(t *testing.T) {
@@ -62,9 +63,7 @@ func TestReleaseChartOnControlPlane(t *testing.T) {
 
 // onRealPlane runs an isolated test of a site with three nodes. Each volume is tied to one value of volumeLabel.
 func onRealPlane(t *testing.T, volumeLabel string, body func(*realPlane, *site)) {
-	if !allTargets {
-		t.Skip("left out: it needs a control plane: scripts/test files runs it")
-	}
+	testmode.NeedFull(t)
 	runtimeProgram(t, "kubernetes", "kube-apiserver")
 
 	isolate(t, func() {

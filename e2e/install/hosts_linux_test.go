@@ -21,14 +21,6 @@ const hostsScript = checkout + "/scripts/test-hosts"
 // hosts is the directory of a set of hosts of scripts/test-hosts.
 type hosts string
 
-// scripts/test release leaves the tests under systemd to CI. This one fails it on a machine where CI skips them.
-func TestReleaseMachineBootsHosts(t *testing.T) {
-	if !allTargets {
-		t.Skip("left out: scripts/test files runs it")
-	}
-	bootEmptyHosts(t, "q1")
-}
-
 // bootHosts boots empty hosts, and puts the current package on the first, as qserver.deb.
 func bootHosts(t *testing.T, names ...string) hosts {
 	testmode.NeedRoot(t, "boot hosts")
@@ -47,10 +39,8 @@ func bootEmptyHosts(t *testing.T, names ...string) hosts {
 	up := h.command(t, append([]string{"up"}, names...)...)
 	out, err := up.CombinedOutput()
 	switch status := up.ProcessState.ExitCode(); {
-	case status == 69:
-		t.Skipf("%s", out)
-	case status == 77:
-		t.Skipf("unavailable: %s", out)
+	case status == 69 || status == 77: // a tool or a capability
+		testmode.Missing(t, "%s", out)
 	case err != nil:
 		t.Fatalf("%s: %v\n%s", up, err, out)
 	}

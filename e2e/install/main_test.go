@@ -76,7 +76,7 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() == 69 && strings.Contains(string(out), "is not installed") {
-		t.Skipf("%s", out)
+		testmode.Missing(t, "%s", out)
 	}
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", cmd, err, out)

@@ -20,10 +20,8 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-var allTargets = os.Getenv("QSERVER_TEST_RELEASE") == "all"
-
 func targets() []string {
-	if allTargets {
+	if testmode.Full() {
 		return []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "clients"}
 	}
 	return []string{runtime.GOOS + "/" + runtime.GOARCH}
@@ -34,7 +32,6 @@ var releasing sync.Mutex
 // released returns the one file of the shared release that matches a pattern.
 func released(t *testing.T, pattern string) string {
 	t.Helper()
-	testmode.Integration(t, "nfpm")
 	releasing.Lock()
 	defer releasing.Unlock()
 	dist := filepath.Join(scratch, "dist")
@@ -54,9 +51,7 @@ func TestReleaseChecksums(t *testing.T) {
 }
 
 func TestReleaseIsReproducible(t *testing.T) {
-	if !allTargets {
-		t.Skip("left out: scripts/test files builds the release twice")
-	}
+	testmode.NeedFull(t)
 	t.Parallel()
 	sums := released(t, "SHA256SUMS")
 

@@ -59,11 +59,9 @@ func unitValue(t *testing.T, unit, key string) string {
 // newDebian returns a jail with a copy of a minimal Debian.
 func newDebian(t *testing.T) jail {
 	j := newJail(t)
-	cache, err := os.UserCacheDir()
-	must(t, err)
-	base := filepath.Join(cache, "qserver-tests", "debian-base")
+	base := filepath.Join(harness.ToolsDir(), "debian-base")
 	if _, err := os.Stat(base); err != nil {
-		t.Skip("the minimal Debian is not installed: scripts/install-test-tools installs it")
+		testmode.NotInstalled(t, "the minimal Debian")
 	}
 	output(t, exec.Command("cp", "-a", base+"/.", string(j)))
 	return j

@@ -3,7 +3,6 @@
 package install
 
 import (
-	"os"
 	"path/filepath"
 	"testing"
 
@@ -13,10 +12,7 @@ import (
 // runtimeProgram returns a program of a runtime that scripts/install-test-tools installs, and skips the test without it.
 func runtimeProgram(t *testing.T, runtime, name string) string {
 	t.Helper()
-	cache, err := os.UserCacheDir()
-	must(t, err)
-
-	dir := filepath.Join(cache, "qserver-tests/runtimes", runtime)
+	dir := filepath.Join(harness.ToolsDir(), "runtimes", runtime)
 	harness.Need(t, "the runtime "+runtime+" (which needs micromamba)", "-e", filepath.Join(dir, "installed"), "test")
 	return filepath.Join(dir, "bin", name)
 }

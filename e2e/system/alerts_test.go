@@ -607,7 +607,7 @@ func (d *drill) restartOnSlowDisk() {
 	strace := []string{"strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", os.DevNull,
 		"-e", "trace=fdatasync,fsync,sigaltstack", "-e", "inject=fdatasync,fsync:delay_exit=100000"}
 	if out, err := exec.Command(strace[0], append(strace[1:], "true")...).CombinedOutput(); err != nil {
-		d.t.Skipf("strace may not trace here (in a container: --cap-add SYS_PTRACE): %v %s", err, out)
+		testmode.Missing(d.t, "strace may not trace here (in a container: --cap-add SYS_PTRACE): %v %s", err, out)
 	}
 
 	program := d.Program

@@ -14,6 +14,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // countModel is a queue of which only its length is known.
@@ -57,7 +58,7 @@ func (o *operations) do(client, change int, fn func() (length int, err error)) e
 func TestClusterCounts(t *testing.T) {
 	t.Parallel()
 	c := startMembers(t, append(hasty, "-sync", "always")...)
-	for i := range size(1, 10) {
+	for i := range testmode.Size(10, 1) {
 		c.counts(fmt.Sprint("paused", i), func() {
 			m := c.leader()
 			m.pause()

@@ -3,6 +3,7 @@
 package system
 
 import (
+	"cmp"
 	"slices"
 	"testing"
 	"time"
@@ -10,9 +11,9 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// TestClusterFailoversSmoke kills and pauses the leader many times while 50 workers wait for messages, and measures how long a client is not served that
+// TestClusterFailovers kills and pauses the leader many times while 50 workers wait for messages, and measures how long a client is not served that
 // only knows a follower.
-func TestClusterFailoversSmoke(t *testing.T) {
+func TestClusterFailovers(t *testing.T) {
 	t.Parallel()
 	testClusterFailovers(t)
 }
@@ -26,16 +27,11 @@ func testClusterFailovers(t testing.TB) {
 		flags  []string
 		fault  func(*member) (mend func())
 	}{
-		{"killed", size(2, 100), nil, func(m *member) func() { m.Kill(); return m.start }},
-		{"paused", size(3, 50), hasty, func(m *member) func() { m.pause(); return m.wake }},
+		{"killed", testmode.Size(100, 2), nil, func(m *member) func() { m.Kill(); return m.start }},
+		{"paused", testmode.Size(50, 3), hasty, func(m *member) func() { m.pause(); return m.wake }},
 	} {
 		scenario(t, tt.name, func(t testing.TB) {
-			rounds := tt.rounds
-			if *killRounds > 0 {
-				rounds = *killRounds
-			} else if testmode.Short() {
-				rounds = 1
-			}
+			rounds := cmp.Or(*killRounds, tt.rounds)
 			c := startMembers(t, tt.flags...)
 			c.rest = 5 * time.Millisecond
 			c.work(clusterProducers, 50)

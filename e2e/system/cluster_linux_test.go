@@ -32,7 +32,7 @@ func switched(t testing.TB, count int) (hub *namespace, nets []*namespace) {
 	testmode.NeedProgram(t, "ip")
 	hub = newNamespace(t)
 	if out, err := hub.command("ip", "link", "add", "switch", "type", "bridge").CombinedOutput(); err != nil {
-		t.Skipf("SKIP network namespaces: no bridge can be made here (in a container: --cap-add NET_ADMIN): %v %s", err, out)
+		testmode.Missing(t, "no bridge can be made here (in a container: --cap-add NET_ADMIN): %v %s", err, out)
 	}
 	hub.run("ip", "address", "add", "10.77.1.100/24", "dev", "switch")
 	hub.run("ip", "link", "set", "switch", "up")

@@ -13,6 +13,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/replication/cluster"
 )
 
@@ -119,7 +120,7 @@ func TestClusterAddLarge(t *testing.T) {
 	t.Parallel()
 	c := startMembers(t, append(calm, "-ulim", "16MiB")...)
 	fourth := c.add(harness.FreeAddress(t), harness.FreeAddress(t), harness.FreeAddress(t), nil)
-	count := size(20, 200)
+	count := testmode.Size(200, 20)
 	body := strings.Repeat("0123456789abcdef", 1<<16)
 	w, err := harness.Dial(c.leader().Addr)
 	if err != nil {
@@ -180,7 +181,7 @@ func TestClusterOfFive(t *testing.T) {
 	t.Parallel()
 	c := startSomeMembers(t, 5, hasty...)
 	c.work(clusterProducers, 4)
-	for range size(1, 3) {
+	for range testmode.Size(3, 1) {
 		c.works(100)
 		c.list[0].pause()
 		c.list[1].pause()
@@ -234,7 +235,7 @@ func (c *members) remove(m *member) *harness.Miss {
 // TestClusterLog: while one server is away and large messages come and go, the log that is kept for it stays small, and it gets a copy when it is back.
 func TestClusterLog(t *testing.T) {
 	t.Parallel()
-	keep := fmt.Sprint(size(4, 16), "MiB")
+	keep := fmt.Sprint(testmode.Size(16, 4), "MiB")
 	c := startMembers(t, append(calm, "-ulim", keep, "-ulog-keep", keep)...)
 	away := c.followers()[0]
 	away.Kill()
@@ -245,7 +246,7 @@ func TestClusterLog(t *testing.T) {
 	}
 	defer w.Close()
 	body := strings.Repeat("0123456789abcdef", 1<<16)
-	count, limit := size(150, 400), int64(size(100, 200))<<20
+	count, limit := testmode.Size(400, 150), int64(testmode.Size(200, 100))<<20
 	for i := range count {
 		fmt.Fprintf(w, "set jobs 0 0 %d\r\n%s\r\nget jobs\r\ndelete jobs\r\n", len(body), body)
 		if answer, err := w.Line(); answer != "STORED" {

@@ -48,14 +48,6 @@ type member struct {
 	conns  sync.Map    // clients' connections to it
 }
 
-// size selects a short round, or the full one if QSERVER_TEST_CLUSTER is set.
-func size(short, full int) int {
-	if os.Getenv("QSERVER_TEST_CLUSTER") == "" {
-		return short
-	}
-	return full
-}
-
 // calm are flags for tests whose clients don't expect another leader, which a busy machine could bring about.
 var calm = []string{"-cluster-timeout", "3s"}
 

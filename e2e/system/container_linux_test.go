@@ -40,7 +40,7 @@ func TestContainerMemoryLimit(t *testing.T) {
 			}
 			enter := []string{"unshare", "-rm", "sh", "-c", `mount -n --bind "$0" /proc && exec "$@"`, proc}
 			if out, err := exec.Command(enter[0], append(enter[1:], harness.Binary(t), "version")...).CombinedOutput(); err != nil {
-				t.Skipf("cannot run in a mount namespace: %v: %s", err, out)
+				testmode.Missing(t, "cannot run in a mount namespace: %v: %s", err, out)
 			}
 			s := &harness.Process{T: t, Program: append(enter, harness.Binary(t)), Dir: t.TempDir(), Addr: harness.AnyPort}
 			s.Start()

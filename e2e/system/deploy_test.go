@@ -15,6 +15,7 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/replication/cluster"
 )
 
@@ -80,7 +81,7 @@ func testDeploy(t *testing.T, servers []*harness.Process, restart func(i int)) {
 	for i := range 6 {
 		wg.Go(func() { l.work(ctx, i) })
 	}
-	for i := range size(3, 12) {
+	for i := range testmode.Size(12, 3) {
 		want := l.acks.Load() + 20
 		harness.Eventually(t, "more acks", func() bool { return l.acks.Load() >= want })
 		restart(i % len(servers))

@@ -21,9 +21,9 @@ import (
 	"qserver/storage/datadir"
 )
 
-// TestExhaustionMatrix uses up a resource on all servers at once, and then restarts them or fails over. Workers must get every confirmed job,
+// TestExhaustion uses up a resource on all servers at once, and then restarts them or fails over. Workers must get every confirmed job,
 // after which everything must recover without an operator.
-func TestExhaustionMatrix(t *testing.T) {
+func TestExhaustion(t *testing.T) {
 	t.Parallel()
 	for _, resource := range []struct {
 		name           string
@@ -47,7 +47,9 @@ func TestExhaustionMatrix(t *testing.T) {
 					continue
 				}
 				t.Run(resource.name+"/"+topology+"/"+event.name, func(t *testing.T) {
-					testmode.Divide(t, i != j) // CI exhausts each resource once in each topology, and once with each event
+					if i != j { // CI exhausts each resource once in each topology, and once with each event
+						testmode.NeedFull(t)
+					}
 					t.Parallel()
 					d := deploy(t, i+1, cmp.Or(resource.diskBytes, 512<<20), resource.wrapper, resource.flags...)
 					d.paced = resource.name == "disk" && event.name == "failover"

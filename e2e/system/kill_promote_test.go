@@ -3,6 +3,7 @@
 package system
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/http"
@@ -17,10 +18,10 @@ import (
 	"qserver/storage/queue"
 )
 
-// TestKillAndPromoteSmoke kills a master under load at a random moment, its slave too now and then, promotes the slave, and lets the
+// TestKillAndPromote kills a master under load at a random moment, its slave too now and then, promotes the slave, and lets the
 // old master rejoin. What the slave had acked is in the new master's log, which is the old one's up to the promotion, record
 // for record, so the order of each queue is the master's; the counts of both folders hold.
-func TestKillAndPromoteSmoke(t *testing.T) {
+func TestKillAndPromote(t *testing.T) {
 	t.Parallel()
 	testKillAndPromote(t)
 }
@@ -28,7 +29,7 @@ func TestKillAndPromoteSmoke(t *testing.T) {
 func BenchmarkTargetKillAndPromote(b *testing.B) { repeat(b, testKillAndPromote) }
 
 func testKillAndPromote(t testing.TB) {
-	rounds := killCount(6, 2)
+	rounds := cmp.Or(*killRounds, 6)
 	p := &promotedPair{killedPair: newPair(newKiller(t))}
 	for round := range rounds {
 		p.round(round)

@@ -3,6 +3,7 @@
 package system
 
 import (
+	"cmp"
 	"encoding/json"
 	"net"
 	"net/http"
@@ -18,7 +19,7 @@ import (
 // none that was DELETED. In the next round the old master follows.
 func TestKillMasterAndSlave(t *testing.T) {
 	t.Parallel()
-	rounds := killCount(6, 2)
+	rounds := cmp.Or(*killRounds, 6)
 	k := newKiller(t)
 	p := newPair(k)
 	for round := range rounds {

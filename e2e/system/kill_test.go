@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -24,24 +23,15 @@ import (
 
 var (
 	_          = testmode.SeedFlag("kill.seed")
-	killRounds = flag.Int("kill.rounds", 0, "how often it is killed; 0: $QSERVER_KILL_ROUNDS, or 30, or 5 with -short")
+	killRounds = flag.Int("kill.rounds", 0, "how often it is killed; 0 leaves it to the test")
 )
 
-// killCount returns the number of rounds: the requested one, or else the test's default.
-func killCount(rounds, short int) int {
-	if testmode.Short() {
-		rounds = short
-	}
-	requested, _ := strconv.Atoi(os.Getenv("QSERVER_KILL_ROUNDS"))
-	return cmp.Or(*killRounds, requested, rounds)
-}
-
-// TestKillSmoke kills the real program by SIGKILL while 8 clients enqueue, reserve and ack, starts it again, and compares what it
+// TestKill kills the real program by SIGKILL while 8 clients enqueue, reserve and ack, starts it again, and compares what it
 // has with what the clients were told: each message that was STORED and not acked is there exactly once, and none that was
 // DELETED comes back.
-func TestKillSmoke(t *testing.T) {
+func TestKill(t *testing.T) {
 	t.Parallel()
-	rounds := killCount(30, 5)
+	rounds := cmp.Or(*killRounds, 30)
 	k := newKiller(t)
 	k.retryAtOnce(k.start(nil))
 	for round := range rounds {
@@ -55,15 +45,12 @@ func TestKillAtCall(t *testing.T) {
 	t.Parallel()
 	testmode.NeedProgram(t, "strace")
 	if out, err := exec.Command("strace", "-f", "-o", "/dev/null", "-e", "inject=fdatasync:signal=KILL:when=1000", "true").CombinedOutput(); err != nil {
-		t.Skipf("strace may not trace here (in a container: --cap-add SYS_PTRACE): %v %s", err, out)
+		testmode.Missing(t, "strace may not trace here (in a container: --cap-add SYS_PTRACE): %v %s", err, out)
 	}
 	k := newKiller(t)
 	k.retryAtOnce(k.start(nil))
 	calls := strings.Fields("fdatasync pwrite64 rename renameat ftruncate fallocate unlinkat")
 	rounds := 2 * len(calls)
-	if testmode.Short() {
-		rounds = 2
-	}
 	hits := 0
 	for round := range rounds {
 		call := calls[round%len(calls)]
@@ -73,7 +60,7 @@ func TestKillAtCall(t *testing.T) {
 			hits++
 		}
 	}
-	if hits == 0 && !testmode.Short() {
+	if hits == 0 {
 		t.Error("strace killed the server at none of the calls")
 	}
 	k.t.Logf("%d rounds, %d of them ended by the call: %s", rounds, hits, k.l.summary())

@@ -40,7 +40,7 @@ func cabled(t *testing.T) (a, b *namespace) {
 	a.peer, b.peer = b.address, a.address
 	other := fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), b.file.Fd())
 	if out, err := a.command("ip", "link", "add", cable, "type", "veth", "peer", "name", cable, "netns", other).CombinedOutput(); err != nil {
-		t.Skipf("SKIP network namespaces: no veth pair can be made here (in a container: --cap-add NET_ADMIN): %v %s", err, out)
+		testmode.Missing(t, "no veth pair can be made here (in a container: --cap-add NET_ADMIN): %v %s", err, out)
 	}
 	for _, n := range []*namespace{a, b} {
 		n.run("ip", "link", "set", "lo", "up")
@@ -60,7 +60,7 @@ func newNamespace(t testing.TB) *namespace {
 		}
 	})
 	if err != nil {
-		t.Skipf("SKIP network namespaces: none can be made here (in a container: --cap-add SYS_ADMIN): %v", err)
+		testmode.Missing(t, "no network namespace can be made here (in a container: --cap-add SYS_ADMIN): %v", err)
 	}
 	t.Cleanup(func() { n.file.Close() })
 	return n
@@ -182,7 +182,7 @@ func (n *namespace) filter(chain string) (mend func()) {
 	n.t.Helper()
 	testmode.NeedProgram(n.t, "nft")
 	if out, err := n.command("nft", fmt.Sprintf("table inet faults { chain dropped { %s; }; }", chain)).CombinedOutput(); err != nil {
-		n.t.Skipf("SKIP lost packets: nft can make no table: it needs root and a kernel with CONFIG_NF_TABLES: %v %s", err, out)
+		testmode.Missing(n.t, "nft can make no table: it needs root and a kernel with CONFIG_NF_TABLES: %v %s", err, out)
 	}
 	return func() { n.run("nft", "delete", "table", "inet", "faults") }
 }
@@ -194,7 +194,7 @@ func (n *namespace) slow() string {
 		return "netem: a delay of 15 to 25 ms"
 	}
 	if out, err := n.command("tc", "qdisc", "replace", "dev", cable, "root", "tbf", "rate", "4mbit", "burst", "2kb", "limit", "20kb").CombinedOutput(); err != nil {
-		n.t.Skipf("SKIP delay: tc can add neither netem nor tbf: it needs root and a kernel with CONFIG_NET_SCH_NETEM or CONFIG_NET_SCH_TBF: %v %s", err, out)
+		testmode.Missing(n.t, "tc can add neither netem nor tbf: it needs root and a kernel with CONFIG_NET_SCH_NETEM or CONFIG_NET_SCH_TBF: %v %s", err, out)
 	}
 	return "no netem in this kernel; tbf: 4 Mbit/s with a queue of 40 ms, which drops when it is full"
 }

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"qserver/e2e/support/harness"
-	"qserver/e2e/support/testmode"
 )
 
 // farPair is a master and a slave, real programs, in two networks with a cable between them, and clients of the master on its
@@ -361,7 +360,6 @@ func TestNetwork(t *testing.T) {
 // long is for what waits until a silent connection is given up, after ten seconds.
 func long(t *testing.T) {
 	t.Helper()
-	testmode.SkipIfShort(t, "it waits for ten seconds")
 	t.Parallel()
 }
 

@@ -23,13 +23,12 @@ import (
 // loopDisk returns a new disk, and skips the test if this machine cannot mount one.
 func loopDisk(t *testing.T) *loopfs.Disk {
 	t.Helper()
-	testmode.Integration(t, "root and loop devices")
 	if err := loopfs.Available(); err != nil {
-		t.Skip(err)
+		testmode.Missing(t, "%v", err)
 	}
 	disk, err := loopfs.New(t.TempDir(), 64<<20)
 	if errors.Is(err, os.ErrPermission) {
-		t.Skipf("cannot mount a loop device (in a container: --privileged): %v", err)
+		testmode.Missing(t, "cannot mount a loop device (in a container: --privileged): %v", err)
 	} else if err != nil {
 		t.Fatal(err)
 	}

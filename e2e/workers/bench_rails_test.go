@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"qserver/e2e/support/testmode"
 )
 
 const allRailsBackends = "qserver,qserver-wildcard,sidekiq,sidekiq-always,solid_queue,delayed_job"
@@ -87,7 +89,7 @@ func TestRailsBenchmark(t *testing.T) {
 	r.run(t, &out, "qserver-wildcard,sidekiq-always,delayed_job")
 	tables := out.String()
 	if len(r.missing) > 0 {
-		t.Skipf("scripts/install-test-tools installs what is missing: %s", strings.Join(r.missing, ", "))
+		testmode.Missing(t, "scripts/install-test-tools installs what is missing: %s", strings.Join(r.missing, ", "))
 	}
 	for _, k := range r.backends {
 		if rows := strings.Count(tables, "\n| "+k.name+" |"); rows != 3 || strings.Contains(tables, "Inf") || strings.Contains(tables, "NaN") {

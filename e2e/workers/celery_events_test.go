@@ -13,8 +13,8 @@ import (
 
 // Two receivers see every task, although the leader is killed. One has only the documented permissions, and so
 // reserves its events. The other may peek, and so stays out of the job log.
-func TestCeleryEventsSurviveFailoverMatrix(t *testing.T) {
-	testmode.Divide(t, true) // test_events.py covers an outage and the job log on one server
+func TestCeleryEventsSurviveFailover(t *testing.T) {
+	testmode.NeedFull(t) // test_events.py covers an outage and the job log on one server
 	t.Parallel()
 	prod := harness.StartProduction(t, "-cluster-timeout", "1s", "-job-log", "16MiB")
 	prod.AddUser("shop", "put,take=celery,celery.pidbox*")

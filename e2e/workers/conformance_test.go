@@ -27,7 +27,7 @@ type scenario struct {
 
 	repeatedBy string // names a further subject for which the row is a repetition
 	onlyInCI   string // names the one subject for which the row is no repetition
-	matrixOnly bool   // CI has a cheaper test of the same behavior
+	fullOnly   bool   // CI has a cheaper test of the same behavior
 }
 
 func isFramework(s subject) bool { return s.framework }
@@ -46,7 +46,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "failure reasons", run: (*trial).failureReasons, basic: true},
 	{name: "failing jobs", run: (*trial).failingJobs},
 	{name: "outcomes and start line", run: (*trial).outcomes, only: isLanguage},
-	{name: "later in a group and a batch", run: (*trial).laterInGroupAndBatch, only: isLanguage, matrixOnly: true},
+	{name: "later in a group and a batch", run: (*trial).laterInGroupAndBatch, only: isLanguage, fullOnly: true},
 	{name: "exit in a job", run: (*trial).exitInJob, needs: exitReason},
 	{name: "undecodable body", run: (*trial).undecodableBody, only: isFramework},
 	{name: "longer than the lease", run: (*trial).longerThanLease, needs: leaseExtension, basic: true},
@@ -72,12 +72,12 @@ var scenarios = slices.Concat([]scenario{
 	{name: "shutdown: canceled member", run: func(c *trial) { c.shutdownOfCanceledMember("raise", 600) }, only: isLanguage},
 	{name: "shutdown: abandoned job", only: isLanguage, onlyInCI: "node",
 		run: func(c *trial) { c.shutdownDeadline("ignore", 5900*time.Millisecond) }},
-	{name: "shutdown: abandoned member", only: isLanguage, matrixOnly: true,
+	{name: "shutdown: abandoned member", only: isLanguage, fullOnly: true,
 		run: func(c *trial) { c.shutdownOfCanceledMember("ignore", 2) }},
 	{name: "SIGKILL", run: (*trial).killInJob},
 	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, only: isLanguage},
-	{name: "crash after a restart", run: (*trial).crashAfterRestart, only: sendsProcessToken, matrixOnly: true},
-	{name: "closed connection", run: (*trial).jobsOfClosedConnection, only: sendsProcessToken, matrixOnly: true},
+	{name: "crash after a restart", run: (*trial).crashAfterRestart, only: sendsProcessToken, fullOnly: true},
+	{name: "closed connection", run: (*trial).jobsOfClosedConnection, only: sendsProcessToken, fullOnly: true},
 	{name: "part: a job signals itself", run: (*trial).signalInJob, only: runsTransport},
 
 	{name: "restart", run: (*trial).serverRestart, only: runsTransport},
@@ -128,7 +128,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},
 }, partScenarios(), serverScenarios())
 
-func TestConformanceMatrix(t *testing.T) {
+func TestConformance(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		t.Run(s.name, func(t *testing.T) {
@@ -142,7 +142,9 @@ func TestConformanceMatrix(t *testing.T) {
 					continue
 				}
 				t.Run(row.name, func(t *testing.T) {
-					testmode.Divide(t, row.isRepetition(s))
+					if row.isRepetition(s) {
+						testmode.NeedFull(t)
+					}
 					row.test(t, s, encoder)
 				})
 			}
@@ -160,7 +162,7 @@ func (row scenario) isRepetition(s subject) bool {
 		return s.name != row.onlyInCI
 	}
 	sameNetworkCode := (row.network && s.sharesWorker) || (row.client && (s.sharesWorker || s.framework))
-	return row.matrixOnly || (s.repeats() && !row.basic) || sameNetworkCode || s.name == row.repeatedBy
+	return row.fullOnly || (s.repeats() && !row.basic) || sameNetworkCode || s.name == row.repeatedBy
 }
 
 func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {

@@ -1,14 +1,14 @@
-// Package workers tests the packages under clients/, installed into applications outside the checkout. TestConformanceMatrix
+// Package workers tests the packages under clients/, installed into applications outside the checkout. TestConformance
 // runs one table of scenarios against every subject: a language's worker, or a framework on one environment.
 // TestAcrossReleases repeats some tests with the packages, and with the server, of [harness.PreviousRelease].
 // The tests need the build tag e2e.
 // Most scenarios in a second environment, and the network faults that a subject leaves to its language's client or
-// worker, are repetitions: they run only if QSERVER_TEST_MATRIX is set.
+// worker, are repetitions: they run only if QSERVER_TEST_FULL is set.
 //
 // The scenarios "limited group" and "cluster", and some tests of each framework, use [harness.Production] through a
 // follower, as the user app. The first connects by DNS name, and the second by IP address.
 //
-// The scenarios "leader: …" use proxies that play the nodes of a cluster. TestLeaderChangesMatrix uses a real one.
+// The scenarios "leader: …" use proxies that play the nodes of a cluster. TestLeaderChanges uses a real one.
 //
 // A subject supplies two programs, which use only the package's public API or the framework's.
 //

@@ -122,7 +122,7 @@ func kindRecipes(t *testing.T) []kindExample {
 
 // typeScriptKindExamples compiles the examples of the README and of the package's README.
 func typeScriptKindExamples(t *testing.T) []kindExample {
-	modules, dir := toolPath(t, "node_modules"), t.TempDir()
+	modules, dir := filepath.Join(harness.ToolsDir(), "node_modules"), t.TempDir()
 	tsc := harness.Need(t, "TypeScript", "--version", "--strict", filepath.Join(modules, ".bin", "tsc"))
 	compile := nodeCommand(t, tsc, "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "esnext",
 		"--typeRoots", filepath.Join(modules, "@types"), "--types", "node",

@@ -79,7 +79,7 @@ func laravelPHP(t testing.TB, env harness.Environment, args ...string) *exec.Cmd
 	}), args...)
 }
 
-// The cases of TestLaravelMatrix. Those in laravelByVersion reach code that the driver runs only on an old Laravel.
+// The cases of TestLaravel. Those in laravelByVersion reach code that the driver runs only on an old Laravel.
 var (
 	laravelByVersion = []string{
 		"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
@@ -94,14 +94,16 @@ var (
 	}, laravelByVersion...)
 )
 
-// TestLaravelMatrix runs the driver's own tests. CI runs all on the newest Laravel, and on the oldest those that differ there.
-func TestLaravelMatrix(t *testing.T) {
+// TestLaravel runs the driver's own tests. CI runs all on the newest Laravel, and on the oldest those that differ there.
+func TestLaravel(t *testing.T) {
 	t.Parallel()
 	for _, env := range laravelEnvironments {
 		for _, name := range laravelCases {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				isDistinct := slices.Contains(laravelByVersion, name) || slices.Contains(laravelInProduction[env], name)
-				testmode.Divide(t, env.Repeats(harness.Newest) && !isDistinct)
+				if env.Repeats(harness.Newest) && !isDistinct {
+					testmode.NeedFull(t)
+				}
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
 				s, url := startLaravelServer(t, env, name)
@@ -124,16 +126,16 @@ func TestLaravelMatrix(t *testing.T) {
 	}
 }
 
-// laravelInProduction lists the cases of TestLaravelMatrix that use the production set-up. They count, clear and retry jobs.
+// laravelInProduction lists the cases of TestLaravel that use the production set-up. They count, clear and retry jobs.
 var laravelInProduction = map[harness.Environment][]string{
 	harness.Stable: {"commands", "failed job store"},
 	harness.Newest: {"totals"},
 }
 
-// laravelRights has the permissions of the cases of TestLaravelMatrix whose user has only some.
+// laravelRights has the permissions of the cases of TestLaravel whose user has only some.
 var laravelRights = map[string]string{"unknown counts": "put,take=* count=counted.*", "unique jobs of a producer": "put=default"}
 
-// startLaravelServer starts the server for a case of TestLaravelMatrix.
+// startLaravelServer starts the server for a case of TestLaravel.
 func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *harness.Process, url string) {
 	t.Helper()
 	if slices.Contains(laravelInProduction[env], name) {

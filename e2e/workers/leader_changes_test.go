@@ -12,20 +12,19 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// TestLeaderChangesMatrix runs many subjects at once on the production set-up. After each change of leader, all must find the new one.
+// TestLeaderChanges runs many subjects at once on the production set-up. After each change of leader, all must find the new one.
 // The scenario "leader: found and followed" covers the details; this adds real elections, TLS and a login.
-func TestLeaderChangesMatrix(t *testing.T) {
-	// In the matrix, it boots all frameworks at once, and its clients must not be starved during ten searches.
-	if !testmode.Matrix() {
+func TestLeaderChanges(t *testing.T) {
+	// At full size, it boots all frameworks at once, and its clients must not be starved during ten searches.
+	if !testmode.Full() {
 		t.Parallel()
 	}
 
 	t.Run("one change for each language", func(t *testing.T) {
-		testmode.Divide(t, false)
 		runLeaderChanges(t, 1, isLanguageClient)
 	})
 	t.Run("ten changes for each worker", func(t *testing.T) {
-		testmode.Divide(t, true)
+		testmode.NeedFull(t)
 		runLeaderChanges(t, 10, runsTransport, commandSubject)
 	})
 }

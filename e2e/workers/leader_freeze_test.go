@@ -10,10 +10,10 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// TestLeaderFrozenUnderAllPackagesMatrix repeats the scenario "leader: frozen" on the production set-up, with one SIGSTOP for
+// TestLeaderFrozenUnderAllPackages repeats the scenario "leader: frozen" on the production set-up, with one SIGSTOP for
 // all languages. It logs how long after the election each program resumes.
-func TestLeaderFrozenUnderAllPackagesMatrix(t *testing.T) {
-	testmode.Divide(t, true)
+func TestLeaderFrozenUnderAllPackages(t *testing.T) {
+	testmode.NeedFull(t)
 	prod := harness.StartProduction(t, "-drain", "0s")
 	applications := startClusterApplications(t, prod.Nodes, isLanguageClient)
 	awaitLeaderOfAll(applications, 0)

@@ -12,15 +12,15 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// TestLeaderKilledAndFrozenMatrix repeats the scenarios of outages on the production set-up, with workers at full speed.
-func TestLeaderKilledAndFrozenMatrix(t *testing.T) {
+// TestLeaderKilledAndFrozen repeats the scenarios of outages on the production set-up, with workers at full speed.
+func TestLeaderKilledAndFrozen(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		if _, lacks := s.lacks[concurrency]; lacks || !runsTransport(s) {
 			continue
 		}
 		t.Run(s.name, func(t *testing.T) {
-			testmode.Divide(t, true)
+			testmode.NeedFull(t)
 			runLeaderLoss(newTrial(t, s))
 		})
 	}

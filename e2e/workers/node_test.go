@@ -117,7 +117,7 @@ func TestNodePackage(t *testing.T) {
 
 func TestNodeTypes(t *testing.T) {
 	t.Parallel()
-	modules := toolPath(t, "node_modules")
+	modules := filepath.Join(harness.ToolsDir(), "node_modules")
 	tsc := harness.Need(t, "TypeScript", "--version", "--strict", filepath.Join(modules, ".bin", "tsc"))
 	nodeRun(t, nodeCommand(t, tsc, "--noEmit", "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "esnext",
 		"--typeRoots", filepath.Join(modules, "@types"), "--types", "node", "types.mts"))

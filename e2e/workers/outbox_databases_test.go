@@ -61,9 +61,8 @@ func outboxPython(t testing.TB, args ...string) string {
 
 func startOutboxPostgres(t testing.TB, ca *harness.Authority) (*harness.Postgres, outboxDatabase) {
 	t.Helper()
-	testmode.Integration(t, "PostgreSQL")
 	if postgresPrograms() == "" {
-		t.Skip("PostgreSQL is not installed: scripts/install-test-tools installs it")
+		testmode.NotInstalled(t, "PostgreSQL")
 	}
 	p := harness.StartPostgres(t, postgresPrograms())
 	cert, key := ca.Issue(t, p.Dir, "postgres", 2)

@@ -233,10 +233,10 @@ end
 	}
 }
 
-// TestOutboxKillsMatrix kills the relays, the leader and the database while rows move, and lastly fails over to a standby
+// TestOutboxKills kills the relays, the leader and the database while rows move, and lastly fails over to a standby
 // that lacks the relays' deletions. The queue's own window is useless.
-func TestOutboxKillsMatrix(t *testing.T) {
-	testmode.Divide(t, true)
+func TestOutboxKills(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	ca := harness.NewAuthority(t, t.TempDir(), "ca")
 	postgres, db := startOutboxPostgres(t, ca)

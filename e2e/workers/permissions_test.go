@@ -29,15 +29,15 @@ var permissionChecks = map[string]struct {
 	"celery":  {"celery", (*trial).permittedInCelery},
 }
 
-// maintenanceChecks has a command that needs the permission maintain, and text of its output. TestLaravelMatrix and
+// maintenanceChecks has a command that needs the permission maintain, and text of its output. TestLaravel and
 // TestCeleryPurgeInProduction clear the other frameworks' queues as app.
 var maintenanceChecks = map[string]func(c *trial, appURL string) (command func(url string) *exec.Cmd, want string){
 	"rails":   (*trial).maintenanceInRails,
 	"symfony": (*trial).maintenanceInSymfony,
 }
 
-// TestDocumentedPermissionsMatrix runs each framework on the production set-up, as the user that its page creates and as app.
-func TestDocumentedPermissionsMatrix(t *testing.T) {
+// TestDocumentedPermissions runs each framework on the production set-up, as the user that its page creates and as app.
+func TestDocumentedPermissions(t *testing.T) {
 	t.Parallel()
 	production := harness.StartProduction(t)
 	var turn sync.Mutex // frameworks share queue names, and AddUser must not overlap

@@ -100,8 +100,8 @@ qserver.Client(sys.argv[1]).enqueue("jobs", "")`
 	runUnittest(t, pythonCommand(t, harness.Stable, url, "-c", producer, urlFor(s.Addr+","+lenient.Addr, -time.Hour)))
 }
 
-// TestPythonMatrix runs each module of the package's unit tests against the installed wheel.
-func TestPythonMatrix(t *testing.T) {
+// TestPython runs each module of the package's unit tests against the installed wheel.
+func TestPython(t *testing.T) {
 	t.Parallel()
 	modules, _ := filepath.Glob("../../clients/python/tests/test_*.py")
 	if len(modules) == 0 {
@@ -125,7 +125,9 @@ func TestPythonMatrix(t *testing.T) {
 				t.Run(string(env)+"/"+suite, func(t *testing.T) {
 					repeatsStable := env.Repeats(harness.Stable) && runsOnStable(name, suite)
 					isBasic := slices.Contains(basicPythonSuites, suite)
-					testmode.Divide(t, (repeatsStable && !isBasic) || slices.Contains(rarePools, suite))
+					if (repeatsStable && !isBasic) || slices.Contains(rarePools, suite) {
+						testmode.NeedFull(t)
+					}
 					t.Parallel()
 					cmd := pythonCommand(t, env, "", "-m", "unittest", "tests.test_"+suite)
 					cmd.Dir = filepath.Join(clients, "python")

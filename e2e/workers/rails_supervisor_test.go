@@ -12,12 +12,14 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// TestRailsSupervisorMatrix forks an application that has used its database and the adapter, and stops it in a transaction.
-func TestRailsSupervisorMatrix(t *testing.T) {
+// TestRailsSupervisor forks an application that has used its database and the adapter, and stops it in a transaction.
+func TestRailsSupervisor(t *testing.T) {
 	t.Parallel()
 	for _, env := range railsEnvironments {
 		t.Run(string(env), func(t *testing.T) {
-			testmode.Divide(t, env.Repeats(harness.Stable))
+			if env.Repeats(harness.Stable) {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			c := newTrial(t, subject{})
 			c.serve()

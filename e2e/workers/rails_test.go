@@ -16,12 +16,14 @@ import (
 
 const rubyPackage = "../../clients/ruby"
 
-// TestRailsMatrix runs workers and web servers in the generated application.
-func TestRailsMatrix(t *testing.T) {
+// TestRails runs workers and web servers in the generated application.
+func TestRails(t *testing.T) {
 	t.Parallel()
 	for _, env := range railsEnvironments {
 		t.Run(string(env), func(t *testing.T) {
-			testmode.Divide(t, env.Repeats(harness.Stable))
+			if env.Repeats(harness.Stable) {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 			cmd := railsCommand(t, env, patientURL(s.Addr), "ruby", "../application_test.rb")
@@ -33,8 +35,8 @@ func TestRailsMatrix(t *testing.T) {
 
 var bootsRails = regexp.MustCompile(`small_application|files_case`)
 
-// TestRubyPackageMatrix runs the gem's own tests. Those that boot Rails run with each version of it.
-func TestRubyPackageMatrix(t *testing.T) {
+// TestRubyPackage runs the gem's own tests. Those that boot Rails run with each version of it.
+func TestRubyPackage(t *testing.T) {
 	t.Parallel()
 	files, _ := filepath.Glob(rubyPackage + "/test/*_test.rb")
 	if len(files) == 0 {
@@ -49,7 +51,9 @@ func TestRubyPackageMatrix(t *testing.T) {
 		for _, env := range railsEnvironments {
 			if name != "client" && (env == harness.Stable || bootsRails.Match(source)) {
 				t.Run(string(env)+"/"+name, func(t *testing.T) {
-					testmode.Divide(t, env.Repeats(harness.Stable))
+					if env.Repeats(harness.Stable) {
+						testmode.NeedFull(t)
+					}
 					t.Parallel()
 					rakeTest(t, env, name, fugit(t))
 				})

@@ -79,7 +79,9 @@ func forEachFramework(t *testing.T, test func(t *testing.T, s subject, framework
 			continue
 		}
 		t.Run(s.name, func(t *testing.T) {
-			testmode.Divide(t, s.repeats())
+			if s.repeats() {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			framework, _, _ := strings.Cut(s.name, "-")
 			test(t, s, framework)
@@ -87,7 +89,7 @@ func forEachFramework(t *testing.T, test func(t *testing.T, s subject, framework
 	}
 }
 
-func TestRefusedRetryMatrix(t *testing.T) {
+func TestRefusedRetry(t *testing.T) {
 	t.Parallel()
 	forEachFramework(t, func(t *testing.T, s subject, framework string) {
 		body := retriedJobBody(t, s)

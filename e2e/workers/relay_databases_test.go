@@ -236,9 +236,9 @@ func TestRelayWithMySQL(t *testing.T) {
 	c.wantJobs("B", "B", "B")
 }
 
-// TestRelayFollowsAReplacedDatabaseMatrix gives the idle relays no error that would make them reconnect.
-func TestRelayFollowsAReplacedDatabaseMatrix(t *testing.T) {
-	testmode.Divide(t, true)
+// TestRelayFollowsAReplacedDatabase gives the idle relays no error that would make them reconnect.
+func TestRelayFollowsAReplacedDatabase(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	ca := harness.NewAuthority(t, t.TempDir(), "ca")
 	former, _, _ := startOutboxMySQL(t, ca)

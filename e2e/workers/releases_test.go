@@ -19,23 +19,23 @@ import (
 // acrossReleases selects the tests that run with packages and a server of different versions. They must use no feature
 // that the previous release lacks.
 var acrossReleases = []string{
-	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
-	"TestConformanceMatrix/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
+	"TestConformance/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
+	"TestConformance/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
 	"TestNodePackage/^api$",
 	"TestPHPClient/^(settling|bulk)$",
-	"TestPythonMatrix/^stable$/^client$",
+	"TestPython/^stable$/^client$",
 	"TestRubyClient",
-	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^(group_options|job_keys)$",
+	"TestConformance/^(go|node|php|python|ruby)$/^(group_options|job_keys)$",
 }
 
 // currentPackagesOnly selects further tests of the current packages with the previous server.
 var currentPackagesOnly = []string{
-	"TestConformanceMatrix/^node-function$/^concurrency$", // shared connections
-	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^outcomes_and_start_line$",
+	"TestConformance/^node-function$/^concurrency$", // shared connections
+	"TestConformance/^(go|node|php|python|ruby)$/^outcomes_and_start_line$",
 }
 
 func TestAcrossReleases(t *testing.T) {
-	testmode.Integration(t, "the client packages")
+	testmode.NeedFull(t)
 	t.Parallel()
 	release := harness.PreviousRelease()
 	t.Run("packages of "+release, func(t *testing.T) {
@@ -57,8 +57,7 @@ func runSelection(t *testing.T, selection []string, dir, server string) {
 	}
 	cmd := exec.Command(self, "-test.v", "-test.timeout=20m", "-test.run="+strings.Join(selection, "|"))
 	cmd.Dir = dir
-	// To the copy, the selected tests are not repetitions.
-	cmd.Env = append(os.Environ(), "QSERVER_TEST_BINARY="+server, testmode.MatrixVariable+"=")
+	cmd.Env = append(os.Environ(), "QSERVER_TEST_BINARY="+server)
 	out, err := cmd.CombinedOutput()
 	for _, retry := range regexp.MustCompile(`(?m)^RETRY: (.*)`).FindAllSubmatch(out, -1) {
 		fmt.Printf("RETRY: %s/%s\n", t.Name(), retry[1])

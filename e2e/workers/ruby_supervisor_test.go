@@ -279,7 +279,7 @@ func (c *trial) releaseWithOldPassword() {
 // startAsProcessOne runs a worker in a PID namespace, where its exit kills all other processes.
 func (c *trial) startAsProcessOne(args ...string) *workerProcess {
 	if runtime.GOOS != "linux" {
-		c.Skip("not applicable: PID namespaces need Linux")
+		c.Skip("PID namespaces need Linux")
 	}
 	c.serve()
 	c.set("max_deliveries", 1)

@@ -65,7 +65,7 @@ func railsCommand(t testing.TB, env harness.Environment, url, program string, ar
 }
 
 // withLazyLoading makes a railsCommand load only the classes that it uses, which halves its boot time. The conformance scenarios
-// boot the application about a hundred times. TestRailsMatrix and TestRailsSupervisorMatrix cover eager loading.
+// boot the application about a hundred times. TestRails and TestRailsSupervisor cover eager loading.
 func withLazyLoading(cmd *exec.Cmd) *exec.Cmd {
 	cmd.Env = append(cmd.Env, "TEST_LAZY_LOAD=1")
 	return cmd

@@ -14,12 +14,12 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// TestBystandersOfSuspectsMatrix plays the table against the binary. CI plays it with a fake clock, in protocol/memcache.
-func TestBystandersOfSuspectsMatrix(t *testing.T) {
+// TestBystandersOfSuspects plays the table against the binary. CI plays it with a fake clock, in protocol/memcache.
+func TestBystandersOfSuspects(t *testing.T) {
 	t.Parallel()
 	for _, row := range bystanders.Table() {
 		t.Run(row.String(), func(t *testing.T) {
-			testmode.Divide(t, true /* isRepetition */)
+			testmode.NeedFull(t)
 			t.Parallel()
 			harness.RetryIfStarved(t, func(int) *harness.Miss {
 				s := harness.StartProgram(t, harness.Binary(t))

@@ -115,7 +115,7 @@ const symfonyQuestion = "Please select an action"
 // symfonyInProduction is the case that uses the production set-up, because it needs every permission and both ports.
 const symfonyInProduction = "retry by ID runs only those messages, with a prefix"
 
-func TestSymfonyFailedMessagesMatrix(t *testing.T) {
+func TestSymfonyFailedMessages(t *testing.T) {
 	t.Parallel()
 	for _, env := range []harness.Environment{harness.Stable, harness.Newest, harness.Experimental} {
 		for name, test := range map[string]func(symfonyOperator){
@@ -219,7 +219,7 @@ func TestSymfonyFailedMessagesMatrix(t *testing.T) {
 			},
 			"a skipped message comes after those of every group": func(o symfonyOperator) {
 				if o.env == harness.Stable {
-					o.Skip("not applicable: Symfony 6.4 cannot skip")
+					o.Skip("Symfony 6.4 cannot skip")
 				}
 				o.fail(`"group": "g"`, "a", "b", "c", "d", "e")
 				o.run("retry "+o.ids("failed")[0], "skip\n", 0)
@@ -229,7 +229,7 @@ func TestSymfonyFailedMessagesMatrix(t *testing.T) {
 			},
 			"a skipped message outlives its original transport": func(o symfonyOperator) {
 				if o.env == harness.Stable {
-					o.Skip("not applicable: Symfony 6.4 cannot skip")
+					o.Skip("Symfony 6.4 cannot skip")
 				}
 				o.fail("", "a")
 				o.putRaw("failed", strings.ReplaceAll(o.list("failed", "ready")[0].Body, `\"json\"`, `\"gone\"`))
@@ -319,7 +319,9 @@ func TestSymfonyFailedMessagesMatrix(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				testmode.Divide(t, repeatsSymfony(env))
+				if repeatsSymfony(env) {
+					testmode.NeedFull(t)
+				}
 				t.Parallel()
 				c := newTrial(t, subject{})
 				if env == harness.Stable && name == symfonyInProduction {

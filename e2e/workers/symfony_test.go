@@ -136,7 +136,7 @@ func (a symfonyApp) loseLeases(queue string, messages int) *harness.Process {
 	return worker
 }
 
-func TestSymfonyMatrix(t *testing.T) {
+func TestSymfony(t *testing.T) {
 	t.Parallel()
 	for _, env := range []harness.Environment{harness.Stable, harness.Newest, harness.Experimental} {
 		for name, test := range map[string]func(symfonyApp){
@@ -298,7 +298,7 @@ func TestSymfonyMatrix(t *testing.T) {
 			},
 			"only a cancellation releases a failed message's deduplication lock": func(a symfonyApp) {
 				if a.env == harness.Stable {
-					a.Skip("not applicable: Symfony 6.4 has no DeduplicateStamp")
+					a.Skip("Symfony 6.4 has no DeduplicateStamp")
 				}
 				a.variables = []string{"LOCK_DSN=sqlite:" + filepath.Join(a.TempDir(), "locks")}
 
@@ -364,7 +364,9 @@ func TestSymfonyMatrix(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				testmode.Divide(t, repeatsSymfony(env))
+				if repeatsSymfony(env) {
+					testmode.NeedFull(t)
+				}
 				t.Parallel()
 				c := newTrial(t, subject{})
 				c.server = harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB", "-allow-flush-all")

@@ -108,7 +108,7 @@ func newTracedPythonApp(t *testing.T) (app *tracedApp, python string) {
 	return app, python
 }
 
-func TestPythonTracingMatrix(t *testing.T) {
+func TestPythonTracing(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name, arguments string // of Worker
@@ -122,7 +122,9 @@ func TestPythonTracingMatrix(t *testing.T) {
 		{"unwrapped process", `mail.work_unreported, "mail", timeout=600`, sharedEvents, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			testmode.Divide(t, !tt.basic)
+			if !tt.basic {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			app, python := newTracedPythonApp(t)
 			worker := "import mail, qserver; qserver.Worker(" + tt.arguments + ").run()"
@@ -145,7 +147,7 @@ func TestCeleryReportsToSentry(t *testing.T) {
 
 func TestNodeTracing(t *testing.T) {
 	t.Parallel()
-	tools, installed := toolPath(t, "node_modules"), filepath.Join(nodeCommand(t, "node").Dir, "node_modules")
+	tools, installed := filepath.Join(harness.ToolsDir(), "node_modules"), filepath.Join(nodeCommand(t, "node").Dir, "node_modules")
 	harness.Need(t, "the tracing SDKs", "-d", filepath.Join(tools, "@sentry/node"), "test")
 	app := newTracedApp(t)
 

@@ -14,25 +14,15 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// toolPath returns the path of something that scripts/install-test-tools installs.
-func toolPath(t testing.TB, name string) string {
-	t.Helper()
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		t.Skip(err)
-	}
-	return filepath.Join(cache, "qserver-tests", name)
-}
-
 func needRuntime(t *testing.T, name, program string) string {
 	t.Helper()
-	return harness.Need(t, name+" (which needs micromamba)", "-e", "0", toolPath(t, "runtimes/"+name+"/bin/"+program))
+	return harness.Need(t, name+" (which needs micromamba)", "-e", "0", filepath.Join(harness.ToolsDir(), "runtimes/"+name+"/bin/"+program))
 }
 
 // servicesProgram returns a program of the runtime that has FastAPI, pytest, the tracing SDKs, the database drivers and MySQL.
 func servicesProgram(t testing.TB, name string) string {
 	t.Helper()
-	runtime := toolPath(t, "runtimes/services")
+	runtime := filepath.Join(harness.ToolsDir(), "runtimes/services")
 	harness.Need(t, "the runtime services (which needs micromamba)", "-e", filepath.Join(runtime, "installed"), "test")
 	return filepath.Join(runtime, "bin", name)
 }
@@ -40,12 +30,12 @@ func servicesProgram(t testing.TB, name string) string {
 // basicRubyTests are the files of the gem's tests that CI runs with every version of Ruby.
 var basicRubyTests = []string{"client", "url", "worker"}
 
-// TestNewestRubyMatrix runs the gem's own tests. It borrows Debian's pure-Ruby gems, which are not enough to boot Rails.
-func TestNewestRubyMatrix(t *testing.T) {
+// TestNewestRuby runs the gem's own tests. It borrows Debian's pure-Ruby gems, which are not enough to boot Rails.
+func TestNewestRuby(t *testing.T) {
 	t.Parallel()
 	ruby := needRuntime(t, "ruby-4", "ruby")
 	harness.Stable.Argv(t, "ruby") // skips the test if the environment is missing
-	gems := toolPath(t, "env/stable/usr/share/rubygems-integration/all")
+	gems := filepath.Join(harness.ToolsDir(), "env/stable/usr/share/rubygems-integration/all")
 	files, _ := filepath.Glob(rubyPackage + "/test/*_test.rb")
 	if len(files) == 0 {
 		t.Fatal("the gem has no tests")
@@ -61,7 +51,9 @@ func TestNewestRubyMatrix(t *testing.T) {
 		}
 		name := strings.TrimSuffix(filepath.Base(file), "_test.rb")
 		t.Run(name, func(t *testing.T) {
-			testmode.Divide(t, !slices.Contains(basicRubyTests, name))
+			if !slices.Contains(basicRubyTests, name) {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			cmd := exec.Command(ruby, file) // from the gem's directory, the path is the same
 			if strings.Contains(string(source), `require "minitest/mock"`) {

@@ -78,7 +78,6 @@ func (j *randomJob) text() string {
 }
 
 func TestSearchWithRealEncoders(t *testing.T) {
-	testmode.Integration(t, "the newest frameworks")
 	random := testmode.Rand(t)
 	jobs := make([]randomJob, 60)
 	for i := range jobs {

@@ -84,7 +84,7 @@ func TestHangUpDuringStallUsesNoAttempt(t *testing.T) {
 
 			machineStalled := time.Since(resumedAt) >= memcache.LateReply || leader.store.StalledRecently()
 			if tt.stall == 0 && machineStalled {
-				t.Skip("not applicable: the machine has stalled")
+				t.Skip("the machine has stalled")
 			}
 			for range tt.jobs {
 				if got := deliveriesOf(t, leader); got != tt.attempts {

@@ -19,10 +19,7 @@ import (
 
 // Many clients do whatever clients do, at random moments: every command gets its right answer in time, and nothing is left over at the end.
 func TestRandomClients(t *testing.T) {
-	length := 4 * time.Second
-	if testmode.Short() {
-		length = time.Second
-	}
+	length := testmode.Size(4*time.Second, time.Second)
 	seed := testmode.Seed(t)
 	for _, mode := range []struct {
 		name    string

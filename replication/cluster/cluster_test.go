@@ -173,14 +173,14 @@ func (g *group) follower() *member {
 	}
 }
 
-// TestFaultsMatrix has clients at work while something happens to their cluster, and checks that what they were told is true.
-func TestFaultsMatrix(t *testing.T) {
+// TestFaults has clients at work while something happens to their cluster, and checks that what they were told is true.
+func TestFaults(t *testing.T) {
 	for i, f := range faults {
 		mode, name := storage.SyncEnqueue, "enqueue"
 		if (uint64(i)+*seed)%2 == 0 {
 			mode, name = storage.SyncAlways, "always"
 		}
-		if testmode.Short() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
+		if !testmode.Full() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
 			continue
 		}
 		t.Run(f.name+"/"+name, func(t *testing.T) {
@@ -189,7 +189,7 @@ func TestFaultsMatrix(t *testing.T) {
 				finishJob := g.holdLease()
 				fork := func() *rand.Rand { return rand.New(rand.NewPCG(g.rng.Uint64(), 0)) }
 				checkJobs := g.load().addGroupsAndKeys(testmode.Size(200*time.Millisecond, 60*time.Millisecond), fork)
-				for range cmp.Or(*rounds, testmode.Simulation(t, 2, 1, 1)) {
+				for range cmp.Or(*rounds, testmode.Size(2, 1)) {
 					g.pause(time.Second)
 					mend := f.do(g)
 					g.pause(3 * time.Second)

@@ -26,7 +26,7 @@ var stalls = map[string]func(m *member, period time.Duration){
 	},
 }
 
-func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetterMatrix(t *testing.T) {
+func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetter(t *testing.T) {
 	const s, never = time.Second, 0
 	for _, tt := range []struct {
 		name         string
@@ -44,7 +44,9 @@ func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetterMatrix(t *testing.T) {
 	} {
 		for operation, stall := range stalls {
 			t.Run(tt.name+"/"+operation, func(t *testing.T) {
-				testmode.Divide(t, operation == "write" && tt.name != "all disks stall" && tt.name != "only its disk stalls")
+				if operation == "write" && tt.name != "all disks stall" && tt.name != "only its disk stalls" {
+					testmode.NeedFull(t)
+				}
 				settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
 					elections := g.logged(wonElection)
 					g.store("the stores have yet to fsync this")

@@ -75,7 +75,7 @@ func (g *group) wantService(want bool, members ...*member) {
 	g.store("job")
 }
 
-func TestSlowOrSilentNodeMatrix(t *testing.T) {
+func TestSlowOrSilentNode(t *testing.T) {
 	firewall := func(f filter, in, out bool) func(*member) {
 		return func(m *member) { m.g.wires.filter(f, m.links(in, out)...) }
 	}
@@ -106,7 +106,7 @@ func TestSlowOrSilentNodeMatrix(t *testing.T) {
 					goroutines := runtime.NumGoroutine()
 					tt.fault(sick)
 					time.Sleep(20 * time.Second)
-					for range testmode.Simulation(t, 10, 4, 4) {
+					for range testmode.Size(10, 4) {
 						g.wantService(true, healthy...)
 						if !tt.frozen && sick.ready() == nil {
 							g.wantService(true, sick)

@@ -81,7 +81,7 @@ func TestStallDeposesNoLeader(t *testing.T) {
 	})
 }
 
-func TestFailoverTakesOneTermMatrix(t *testing.T) {
+func TestFailoverTakesOneTerm(t *testing.T) {
 	for _, tt := range []struct {
 		name                    string
 		size                    int
@@ -98,14 +98,16 @@ func TestFailoverTakesOneTermMatrix(t *testing.T) {
 		{"slow disks of five nodes", 5, 0, 100 * ms, ms, kill, 3 * time.Second, 12},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			testmode.Divide(t, tt.size == 5)
+			if tt.size == 5 {
+				testmode.NeedFull(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, tt.size, storage.SyncEnqueue, *seed, withTimeout(tt.timeout))
 				g.settle()
 				g.wires.setDelay(tt.latency, g.allLinks()...)
 
 				var misses []string
-				for range testmode.Simulation(t, 50, 4, 2) {
+				for range testmode.Size(50, 2) {
 					for _, m := range g.all {
 						m.slowDisk(diskSpeed{latency: tt.fsync})
 					}
@@ -154,7 +156,7 @@ func TestRestartedClusterFormsQuickly(t *testing.T) {
 }
 
 // The first node leads. It must stay the leader, and lose its lease before another is elected.
-func TestMixedTimeoutsMatrix(t *testing.T) {
+func TestMixedTimeouts(t *testing.T) {
 	for _, timeouts := range [][]time.Duration{
 		{0, 300 * ms, 300 * ms},
 		{0, 50 * ms, 50 * ms},
@@ -166,7 +168,9 @@ func TestMixedTimeoutsMatrix(t *testing.T) {
 		{5 * time.Second, 0, 100 * ms},
 	} {
 		t.Run(fmt.Sprint(timeouts), func(t *testing.T) {
-			testmode.Divide(t, len(timeouts) == 5)
+			if len(timeouts) == 5 {
+				testmode.NeedFull(t)
+			}
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, len(timeouts), storage.SyncEnqueue, *seed, withTimeout(timeouts...))
 				leader := g.all[0]

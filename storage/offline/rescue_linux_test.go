@@ -39,7 +39,7 @@ func newFolioDisk(t *testing.T, path string, badOffset int64) folioDisk {
 	t.Helper()
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
-		t.Skipf("unavailable: the file system has no O_DIRECT: %v", err)
+		t.Skipf("the file system has no O_DIRECT: %v", err)
 	}
 	must(t, file.Close())
 	return folioDisk{badDisk: badBlock(t, path, badOffset), directReads: make(map[int64]int)}

@@ -100,7 +100,7 @@ func packedSpecimen(t *testing.T) *specimen {
 	}
 	if stats := tr.RunStats(messages); stats.Runs < 3 || stats.Tombstones < 5 {
 		if testmode.Seed(t) != 1 {
-			t.Skipf("not applicable: with this seed, the specimen has only %+v", stats)
+			t.Skipf("with this seed, the specimen has only %+v", stats)
 		}
 		t.Fatalf("the specimen has only %+v", stats)
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"qserver/e2e/support/testmode"
 	"qserver/storage/tree"
 )
 
@@ -17,7 +18,7 @@ func mappedMemory(t *testing.T) int64 {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/status")
 	if err != nil {
-		t.Skipf("what is mapped is read from /proc, which is not mounted here (mount -t proc proc /proc): %v", err)
+		testmode.Missing(t, "what is mapped is read from /proc, which is not mounted here (mount -t proc proc /proc): %v", err)
 	}
 	var sum int64
 	for line := range strings.Lines(string(b)) {

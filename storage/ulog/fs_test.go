@@ -33,7 +33,7 @@ func TestAllocateReservesBlocks(t *testing.T) {
 	const size = 3<<20 + 5
 	want := make([]byte, size)
 	if occupiedBytes(t, fileWith(t, want)) < size {
-		t.Skip("unavailable: this file system compresses zeros")
+		t.Skip("this file system compresses zeros")
 	}
 	copy(want, "header")
 	for name, allocate := range map[string]func(osFile, int64) error{"native": osFile.Allocate, "without fallocate": osFile.extend} {

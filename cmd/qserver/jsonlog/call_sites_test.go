@@ -21,9 +21,7 @@ var numbersAsText = strings.Fields("epoch id")
 
 // TestCallSites checks that the lists of keys keep each logged number and boolean in its own type.
 func TestCallSites(t *testing.T) {
-	if testmode.Size(1, 0) == 0 {
-		t.Skip("left out: the run at normal size loads the whole program")
-	}
+	testmode.NeedFull(t) // it loads the whole program
 
 	var paths []string
 	program := load(t, packages.NeedName|packages.NeedImports|packages.NeedDeps, "qserver/cmd/qserver")

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+
+	"qserver/e2e/support/testmode"
 )
 
 // TestInterruptedDirectoryIsCompleted checks that a repeated installation sets the mode that the first could not.
@@ -33,9 +35,7 @@ func TestInterruptedDirectoryIsCompleted(t *testing.T) {
 }
 
 func TestRestoredDataIsGivenToTheService(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("unavailable: only root can give files away")
-	}
+	testmode.NeedRoot(t, "give files away")
 
 	n := newTestNode(t)
 	n.user = &syscall.Credential{Uid: 4321, Gid: 4321}

@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"qserver/e2e/support/testmode"
 )
 
 // launcherFlag is the first argument of a test binary that runs as a launcher. The injector's socket and the program's
@@ -63,7 +65,7 @@ func Need(t testing.TB) {
 		t.Fatal(err)
 	}
 	if reason != "" {
-		t.Skipf("unavailable: this machine cannot make system calls fail: %s", reason)
+		testmode.Missing(t, "this machine cannot make system calls fail: %s", reason)
 	}
 }
 

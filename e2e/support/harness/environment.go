@@ -2,7 +2,6 @@ package harness
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -21,11 +20,10 @@ const (
 	Experimental Environment = "experimental" // only PHP, with Symfony from Debian experimental
 )
 
-// Argv returns the command line that runs a program in the environment, and skips the test if that is not installed. The
-// started process becomes the program, so signals reach it directly.
+// Argv returns the command line that runs a program in the environment. The started process becomes the program, so
+// signals reach it directly.
 func (e Environment) Argv(t testing.TB, program string, args ...string) []string {
 	t.Helper()
-	testmode.Integration(t, program)
 
 	argv := append([]string{program}, args...)
 	if e == Host {
@@ -34,7 +32,10 @@ func (e Environment) Argv(t testing.TB, program string, args ...string) []string
 
 	enter, err := e.entryPoint()
 	if err != nil {
-		t.Skip(err)
+		if e == Stable {
+			testmode.Missing(t, "%v", err)
+		}
+		t.Skip(err) // Debian sid often cannot be installed
 	}
 	return append([]string{enter}, argv...)
 }
@@ -45,7 +46,7 @@ func (e Environment) Installed() bool {
 	return e == Host || err == nil
 }
 
-// Repeats reports whether a test in this environment is a repetition of the same test in main; see [testmode.Divide].
+// Repeats reports whether a test in this environment is a repetition of the same test in main; see [testmode.NeedFull].
 // If main is not installed, nothing repeats it, so the test still runs somewhere.
 func (e Environment) Repeats(main Environment) bool {
 	return e != main && main.Installed()
@@ -53,12 +54,7 @@ func (e Environment) Repeats(main Environment) bool {
 
 // entryPoint returns the path of the script that runs a program in the environment. It fails if that is not installed.
 func (e Environment) entryPoint() (string, error) {
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		return "", err
-	}
-
-	script := filepath.Join(cache, "qserver-tests", "env", string(e), "enter")
+	script := filepath.Join(ToolsDir(), "env", string(e), "enter")
 	path, err := exec.LookPath(script)
 	if err != nil {
 		return "", fmt.Errorf("the %s environment is not installed: run scripts/environments/install %[1]s", e)

@@ -1,8 +1,8 @@
 // Package harness runs the qserver binary in tests and benchmarks. [Process] is a server, [Conn] is a connection to its
 // memcached port, and [Run] runs a subcommand. [Production] is a cluster with TLS and users.
 //
-// The binary is the one that QSERVER_TEST_BINARY names. Without that variable it is built once per test package, with the
-// race detector if QSERVER_TEST_RACE is set. The test cache does not track the binary's sources, so use go test -count=1.
+// The binary is the one that QSERVER_TEST_BINARY names. Without that variable it is built once per test package.
+// The test cache does not track the binary's sources, so use go test -count=1.
 package harness
 
 import (
@@ -52,8 +52,7 @@ func buildInto(dir *string, flags ...string) (path string, err error) {
 	}
 
 	path = filepath.Join(*dir, "qserver")
-	race := fmt.Sprint("-race=", os.Getenv("QSERVER_TEST_RACE") != "")
-	args := append([]string{"build", "-buildvcs=false", race, "-o", path}, flags...)
+	args := append([]string{"build", "-buildvcs=false", "-ldflags=-w", "-o", path}, flags...)
 	args = append(args, "qserver/cmd/qserver")
 
 	if out, err := exec.Command("go", args...).CombinedOutput(); err != nil {
@@ -83,6 +82,12 @@ func BinaryTwoHoursAhead(t testing.TB) string {
 		t.Fatal(err)
 	}
 	return path
+}
+
+// ToolsDir returns the directory into which scripts/install-test-tools installs.
+func ToolsDir() string {
+	cache, _ := os.UserCacheDir() // Go itself does not run without it
+	return filepath.Join(cache, "qserver-tests")
 }
 
 // Eventually polls until done returns true. After Timeout, it fails the test with a message that starts with what.
@@ -124,10 +129,9 @@ func runOnce(cache *sync.Map, key any, run func() error) error {
 var probes sync.Map
 
 // Need returns the first of programs for which the command "program flag check" succeeds, as in python3 -c 'import
-// celery'. It skips the integration test if there is none. what names the dependency in messages.
+// celery'. If there is none, it reports the dependency, named by what, as [testmode.Missing].
 func Need(t testing.TB, what, flag, check string, programs ...string) string {
 	t.Helper()
-	testmode.Integration(t, what)
 
 	for _, program := range programs {
 		probe := exec.Command(program, flag, check)
@@ -137,6 +141,6 @@ func Need(t testing.TB, what, flag, check string, programs ...string) string {
 		}
 	}
 
-	t.Skipf("%s is not installed: scripts/install-test-tools installs it", what)
+	testmode.NotInstalled(t, what)
 	return ""
 }

@@ -90,8 +90,7 @@ func StartNginx(t testing.TB, server *Process, page string, modules ...string) s
 	nginx := testmode.NeedProgram(t, "nginx")
 	for _, file := range modules {
 		if _, err := os.Stat(file); err != nil {
-			t.Skip("nginx with its memc module (nginx and libnginx-mod-http-memc on Debian) is not installed: " +
-				"scripts/install-test-tools installs it")
+			testmode.NotInstalled(t, "nginx with its memc module (nginx and libnginx-mod-http-memc on Debian)")
 		}
 	}
 

@@ -24,17 +24,16 @@ type clientPackage struct {
 var packages sync.Map // by language, a *clientPackage
 
 // Package returns the path of the package file of a directory under clients/. The file is built once per test package, and
-// is alone in its directory. The test is skipped if a build tool is missing.
+// is alone in its directory.
 func Package(t testing.TB, language string) string {
 	t.Helper()
-	testmode.Integration(t, "the build tools of a client package")
 
 	entry, _ := packages.LoadOrStore(language, &clientPackage{})
 	pkg := entry.(*clientPackage)
 	pkg.once.Do(func() { pkg.err = pkg.build(language) })
 	if exit, ok := errors.AsType[*exec.ExitError](pkg.err); ok {
 		if exit.ExitCode() == toolMissing {
-			t.Skipf("%s", exit.Stderr)
+			testmode.Missing(t, "%s", exit.Stderr)
 		}
 		t.Logf("%s", exit.Stderr)
 	}

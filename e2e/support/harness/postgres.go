@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"qserver/e2e/support/testmode"
 )
 
 // Postgres is a private PostgreSQL server. It listens on a Unix socket, and trusts the user postgres.
@@ -37,7 +39,7 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 	if os.Getuid() == 0 {
 		account, err := user.Lookup("postgres")
 		if err != nil {
-			t.Skip("PostgreSQL refuses to run as root, and there is no user postgres: " +
+			testmode.Missing(t, "PostgreSQL refuses to run as root, and there is no user postgres: "+
 				"install it from the system's package, which makes one")
 		}
 

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"qserver/e2e/support/testmode"
 )
 
 // Releases lists the commits of all releases, oldest first.
@@ -28,39 +30,33 @@ var released struct {
 	dir string
 }
 
-// ReleaseBinary returns the path of a release's qserver. It is built from [ReleaseSource], once per test package, unless
-// QSERVER_TEST_RELEASES names a directory in which to keep the binaries between runs.
+// ReleaseBinary returns the path of a release's qserver. It is built from [ReleaseSource], and kept with the test tools.
 //
 // Only a benchmark gets an optimized binary, because optimizing takes longer than most tests use it.
 func ReleaseBinary(t testing.TB, release string) string {
 	t.Helper()
 
-	keepDir := os.Getenv("QSERVER_TEST_RELEASES")
 	name := "qserver-" + release
 	_, isBenchmark := t.(*testing.B)
 	if isBenchmark {
 		name += "-optimized"
 	}
 
-	kept := filepath.Join(keepDir, name)
-	if _, err := os.Stat(kept); keepDir != "" && err == nil {
+	kept := filepath.Join(ToolsDir(), "releases", name)
+	if _, err := os.Stat(kept); err == nil {
 		return kept
 	}
 
 	source := ReleaseSource(t, release)
 	return releaseFile(t, name, func(path string) error {
-		// -trimpath keeps the temporary source directory out of the build cache's keys. GOGC speeds up the compiler.
-		args := []string{"GOGC=400", "go", "build", "-trimpath", "-buildvcs=false", "-o", path}
+		// GOGC speeds up the compiler.
+		args := []string{"GOGC=400", "go", "build", "-buildvcs=false", "-o", path}
 		if !isBenchmark {
 			args = append(args, "-gcflags=qserver/...=-N -l -dwarf=false", "-ldflags=-w")
 		}
 		args = append(args, "./cmd/qserver")
 		if _, err := commandOutput(source, "env", args...); err != nil {
 			return err
-		}
-
-		if keepDir == "" {
-			return nil
 		}
 		return keepBinary(path, kept)
 	})
@@ -75,11 +71,11 @@ func keepBinary(from, to string) error {
 	return err
 }
 
-// ReleaseSource returns a directory with the sources of a release. It skips the test if the git history lacks them.
+// ReleaseSource returns a directory with the sources of a release. They come from the git history.
 func ReleaseSource(t testing.TB, release string) string {
 	t.Helper()
 	if _, err := commandOutput(".", "git", "cat-file", "-e", release+"^{commit}"); err != nil {
-		t.Skipf("release %s can't be built: this checkout has no git history with that commit (%v)", release, err)
+		testmode.Missing(t, "release %s can't be built: this checkout has no git history with that commit (%v)", release, err)
 	}
 
 	return releaseFile(t, release, func(dir string) error {

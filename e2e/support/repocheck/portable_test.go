@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The test disks are exempt, because the portable step needs them.
+// The test disks are exempt, because the suite portable needs them.
 func TestPortableTagSelectsEveryOtherFile(t *testing.T) {
 	err := fs.WalkDir(repo, ".", func(name string, _ fs.DirEntry, err error) error {
 		exempt := strings.Contains(name, "/testdisk/") || strings.Contains(name, "/loopfs/")

@@ -3,7 +3,6 @@
 package testdisk
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"syscall"
@@ -14,7 +13,7 @@ import (
 
 // UseMemory makes t.TempDir return directories in memory, if more than 1 GiB is free there. Call it from TestMain.
 func UseMemory() {
-	memoryDir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
+	const memoryDir = "/dev/shm"
 	var stat syscall.Statfs_t
 	if err := syscall.Statfs(memoryDir, &stat); err != nil {
 		return
@@ -38,7 +37,7 @@ func Small(t testing.TB, bytes int64) (dir string, resize func(bytes int64)) {
 		return syscall.Mount("none", dir, "tmpfs", flags, fmt.Sprintf("size=%d", bytes))
 	}
 	if err := mount(0, bytes); err != nil {
-		t.Skipf("SKIP limits: a small file system can't be mounted here (in a container: --cap-add SYS_ADMIN): %v", err)
+		testmode.Missing(t, "a small file system can't be mounted here (in a container: --cap-add SYS_ADMIN): %v", err)
 	}
 
 	t.Cleanup(func() {

@@ -11,17 +11,17 @@ func UseMemory() {}
 
 // Small skips the test: small file systems are mounted on Linux only.
 func Small(t testing.TB, _ int64) (dir string, resize func(bytes int64)) {
-	t.Skip("not applicable: small file systems are mounted on Linux only: run it there, as root")
+	t.Skip("small file systems are mounted on Linux only: run it there, as root")
 	return "", nil
 }
 
 // FailMappedReads skips the test: the mappings of a file are found on Linux only.
 func FailMappedReads(t testing.TB, _ string, _, _ int64) (heal func()) {
-	t.Skip("not applicable: mapped pages are made unreadable on Linux only: run it there")
+	t.Skip("mapped pages are made unreadable on Linux only: run it there")
 	return nil
 }
 
 // Bind skips the test: files are mounted on Linux only.
 func Bind(t testing.TB, _, _ string) {
-	t.Skip("not applicable: files are mounted on Linux only: run it there, as root")
+	t.Skip("files are mounted on Linux only: run it there, as root")
 }

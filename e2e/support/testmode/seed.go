@@ -42,9 +42,9 @@ func Seed(tb testing.TB) uint64 {
 	}
 
 	build, _ := debug.ReadBuildInfo()
-	command := repeatCommand(build, tb.Name(), seed, level())
-	if Matrix() {
-		command = MatrixVariable + "=1 " + command
+	command := repeatCommand(build, tb.Name(), seed)
+	if Full() {
+		command = fullVariable + "=1 " + command
 	}
 	tb.Log("to repeat:", command)
 
@@ -64,10 +64,10 @@ func SeedFlag(name string) *uint64 {
 	return &seed
 }
 
-// repeatCommand returns the shell command that reruns one test with the same seed. It includes -race and the level,
-// because they change the size of a simulation and so its course.
-func repeatCommand(build *debug.BuildInfo, test string, seed uint64, level string) string {
-	words := []string{fmt.Sprintf("%s=%d %s=%s go test -count=1", seedVariable, seed, levelVariable, level)}
+// repeatCommand returns the shell command that reruns one test with the same seed. It includes -race,
+// because that changes the size of a simulation and so its course.
+func repeatCommand(build *debug.BuildInfo, test string, seed uint64) string {
+	words := []string{fmt.Sprintf("%s=%d go test -count=1", seedVariable, seed)}
 	for _, setting := range build.Settings {
 		if setting.Key == "-race" || setting.Key == "-tags" {
 			words = append(words, setting.Key+"="+setting.Value)

@@ -17,8 +17,8 @@ func TestParseSeed(t *testing.T) {
 func TestRepeatCommand(t *testing.T) {
 	build := &debug.BuildInfo{Path: "qserver/e2e/system.test",
 		Settings: []debug.BuildSetting{{Key: "-compiler", Value: "gc"}, {Key: "-race", Value: "true"}, {Key: "-tags", Value: "e2e"}}}
-	got := repeatCommand(build, "TestKill/the_leader's_disk_(1)", 7, levelAll)
-	want := `QSERVER_TEST_SEED=7 QSERVER_TEST_LEVEL=all go test -count=1 -race=true -tags=e2e qserver/e2e/system -run '^TestKill$/^the_leader'\''s_disk_\(1\)$'`
+	got := repeatCommand(build, "TestKill/the_leader's_disk_(1)", 7)
+	want := `QSERVER_TEST_SEED=7 go test -count=1 -race=true -tags=e2e qserver/e2e/system -run '^TestKill$/^the_leader'\''s_disk_\(1\)$'`
 	if got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
@@ -30,52 +30,37 @@ func TestRepeatCommand(t *testing.T) {
 // verdict records whether a test would have been skipped or failed.
 type verdict struct {
 	testing.TB
-	name            string
 	skipped, failed bool
 }
 
-func (v *verdict) Name() string          { return v.name }
 func (v *verdict) Skipf(string, ...any)  { v.skipped = true }
 func (v *verdict) Fatalf(string, ...any) { v.failed = true }
 
-func TestLevels(t *testing.T) {
-	for _, name := range []string{"test.short", "test.bench"} {
-		defer flag.Set(name, flag.Lookup(name).Value.String())
-	}
+func TestFullSize(t *testing.T) {
+	defer flag.Set("test.bench", flag.Lookup("test.bench").Value.String())
 
 	for _, tt := range []struct {
-		level, matrix, seed, shortFlag, benchFlag string
-		short, integration                        bool
-	}{
-		{"", "", "", "false", "", true, false},
-		{"", "", "117", "false", "", false, false},
-		{"all", "", "", "false", "", false, false},
-		{"integration", "", "", "false", "", false, true},
-		{"integration", "", "", "true", "", true, false},
-		{"", "1", "", "false", "", false, true},
-		{"", "", "", "false", "Target", false, true},
-	} {
-		t.Setenv(levelVariable, tt.level)
-		t.Setenv(MatrixVariable, tt.matrix)
-		t.Setenv(seedVariable, tt.seed)
-		flag.Set("test.short", tt.shortFlag)
+		variable, benchFlag string
+		full                bool
+	}{{"", "", false}, {"1", "", true}, {"", "Target", true}} {
+		t.Setenv(fullVariable, tt.variable)
 		flag.Set("test.bench", tt.benchFlag)
 
 		test := &verdict{TB: t}
-		Integration(test, "root")
-		if Short() != tt.short || test.skipped == tt.integration {
-			t.Errorf("%+v: got short %v and integration %v", tt, Short(), !test.skipped)
+		NeedFull(test)
+		if test.skipped == tt.full || Size(true, false) != (tt.full && !Race) {
+			t.Errorf("%+v: NeedFull skips: %v, Size is full: %v", tt, test.skipped, Size(true, false))
 		}
 	}
 }
 
-func TestRepetitionsNeedTheSuffix(t *testing.T) {
-	for name, want := range map[string]bool{"TestModel": true, "TestModel/Matrix": true, "TestModelMatrix/a": false} {
-		divided, simulated := &verdict{TB: t, name: name}, &verdict{TB: t, name: name}
-		Divide(divided, true)
-		Simulation(simulated, 3, 2, 1)
-		if divided.failed != want || simulated.failed != want {
-			t.Errorf("%s: Divide fails: %v, Simulation fails: %v; want %v", name, divided.failed, simulated.failed, want)
+func TestMissingToolFailsOnlyAStrictRun(t *testing.T) {
+	for value, strict := range map[string]bool{"": false, "1": true} {
+		t.Setenv(strictVariable, value)
+		test := &verdict{TB: t}
+		NeedProgram(test, "no-such-program")
+		if test.failed != strict || test.skipped == strict {
+			t.Errorf("%s=%s: failed: %v, skipped: %v", strictVariable, value, test.failed, test.skipped)
 		}
 	}
 }
