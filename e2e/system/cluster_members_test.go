@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testmode"
-	"qserver/replication/cluster"
 )
 
 // wipe removes all data of a server that is not running.
@@ -202,34 +200,19 @@ func TestClusterOfFive(t *testing.T) {
 		c.list[3].wake()
 		c.list[4].wake()
 	}
+
+	// An election would leave the outcome of a removal unknown, so the remaining nodes get a long timeout first.
 	for _, m := range c.list {
-		c.follows(m) // a node that has just woken may still think that it leads
+		m.Kill()
 	}
-	dead := c.followers()[0]
-	dead.Kill()
-	harness.RetryIfStarved(t, func(int) *harness.Miss { return c.remove(dead) })
+	c.args = calm
+	for _, m := range c.list[1:] {
+		m.start()
+	}
+	c.works(100)
+	c.leader().qserver("cluster", "remove", c.list[0].name)
 	c.works(100)
 	c.verify()
-}
-
-// remove removes a member. An election interrupts the command, and leaves its outcome unknown.
-func (c *members) remove(m *member) *harness.Miss {
-	c.t.Helper()
-	elections, leader := len(c.leads()), c.leader()
-	_, err := harness.Run(c.t, "cluster", "remove", m.name, "-admin", leader.admin)
-	if err == nil {
-		return nil
-	}
-	c.works(10) // there is a leader again, and it has logged its election
-	miss := &harness.Miss{Failure: "cluster remove: " + err.Error()}
-	if len(c.leads()) > elections {
-		status, err := c.leader().status()
-		if err == nil && !slices.ContainsFunc(status.Members, func(s cluster.MemberStatus) bool { return s.Address == m.name }) {
-			return nil
-		}
-		miss.Evidence = "an unplanned election"
-	}
-	return miss
 }
 
 // TestClusterLog: while one server is away and large messages come and go, the log that is kept for it stays small, and it gets a copy when it is back.
