@@ -3,6 +3,6 @@
 //
 //	go test -tags e2e -count=1 ./e2e/install
 //
-// They build only the host's target. With QSERVER_TEST_FULL=1, they build every target, and TestReleaseIsReproducible
-// repeats that with an empty build cache.
+// They build only the host's target. At full size, they build every target, repeat that with an empty build cache, boot hosts with
+// systemd, and run the chart's pods.
 package install

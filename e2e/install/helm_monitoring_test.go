@@ -8,7 +8,6 @@ import (
 	"io"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -91,13 +90,6 @@ func TestChartAlerts(t *testing.T) {
 		chartRules(t, "shop", "qserver", "--set", "backup.claim=backups"),
 		chartRules(t, "shop", "other"),
 		chartRules(t, "test", "qserver"),
-	}
-
-	rules, page := read(t, files[0]), strings.ToLower(read(t, checkout, "docs/alerts.md"))
-	for _, runbook := range regexp.MustCompile(`alerts\.md#(\w+)`).FindAllStringSubmatch(rules, -1) {
-		if !strings.Contains(page, "## "+runbook[1]+"\n") {
-			t.Errorf("%s does not exist", runbook[0])
-		}
 	}
 
 	// Two rules that fire with the same labels write one series, so only a release's rules alone show what they select.

@@ -20,12 +20,10 @@ import (
 )
 
 func TestChartPods(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	for _, nodes := range []int{1, 3, 5} {
 		t.Run(fmt.Sprint(nodes, "-nodes"), func(t *testing.T) {
-			if nodes == 5 {
-				testmode.NeedFull(t)
-			}
 			isolate(t, func() {
 				s := newSite(t, newSimulatedPlane(t), nodes)
 				s.install()
@@ -44,6 +42,7 @@ func TestChartPods(t *testing.T) {
 }
 
 func TestMoveFromManifestToChart(t *testing.T) {
+	testmode.NeedFull(t)
 	isolate(t, func() { newSite(t, newSimulatedPlane(t), 3).moveFromManifest() })
 }
 

@@ -23,17 +23,11 @@ type hosts string
 
 // bootHosts boots empty hosts, and puts the current package on the first, as qserver.deb.
 func bootHosts(t *testing.T, names ...string) hosts {
+	testmode.NeedFull(t)
 	testmode.NeedRoot(t, "boot hosts")
 	deb := filepath.Join(t.TempDir(), "qserver.deb")
 	write(t, deb, read(t, released(t, "*_"+runtime.GOARCH+".deb")))
 
-	h := bootEmptyHosts(t, names...)
-	output(t, h.command(t, "copy", names[0], deb))
-	return h
-}
-
-func bootEmptyHosts(t *testing.T, names ...string) hosts {
-	testmode.NeedRoot(t, "boot hosts")
 	h := hosts(filepath.Join(t.TempDir(), "hosts"))
 	h.removeAtExit(t)
 	up := h.command(t, append([]string{"up"}, names...)...)

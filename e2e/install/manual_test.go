@@ -45,7 +45,8 @@ func TestInstallFromClone(t *testing.T) {
 	need(t, "nc")
 	source, bin, elsewhere := clone(t, filepath.Join(t.TempDir(), "qserver")), t.TempDir(), t.TempDir()
 	install := shell(source, blockWith(t, filepath.Join(source, "docs/install.md"), "go install"))
-	install.Env = append(install.Env, "GOBIN="+bin, "GOFLAGS="+os.Getenv("GOFLAGS")+" -trimpath") // -trimpath lets clones share the build cache
+	released(t, "SHA256SUMS") // With the settings of packaging/build, the clone reuses its compiled packages.
+	install.Env = append(install.Env, "GOBIN="+bin, "CGO_ENABLED=0", "GOFLAGS=-trimpath -gcflags=all=-dwarf=false")
 	output(t, install)
 	example := blockWith(t, filepath.Join(source, "README.md"), "$ printf")
 	must(t, os.RemoveAll(source))

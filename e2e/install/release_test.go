@@ -7,11 +7,9 @@ import (
 	"debug/buildinfo"
 	"debug/elf"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"strings"
 	"sync"
@@ -85,26 +83,12 @@ func TestSampleConfigurationNeverChanges(t *testing.T) {
 	}
 }
 
-// manualLink matches a relative link to a page, picture or sample configuration, as opposed to source code.
-var manualLink = regexp.MustCompile(`\]\(([\w./-]+\.(?:md|png|svg|ya?ml|json|service))[#)]`)
-
-// checkManual checks that dir has the manual, the alert rules and the targets of the manual's links.
+// checkManual checks that dir has the alert rules, and every file of the manual.
 func checkManual(t *testing.T, dir string) {
 	t.Helper()
 	contains(t, read(t, dir, "scripts/monitoring/alerts.yml"), "docs/alerts.md")
 	contains(t, read(t, dir, "packaging/helm/alerts.yml"), "docs/alerts.md")
-	contains(t, read(t, dir, "docs/README.md"), "install.md")
-	must(t, filepath.WalkDir(dir, func(page string, _ fs.DirEntry, err error) error {
-		if err != nil || filepath.Ext(page) != ".md" {
-			return err
-		}
-		for _, link := range manualLink.FindAllStringSubmatch(read(t, page), -1) {
-			if _, err := os.Stat(filepath.Join(filepath.Dir(page), link[1])); err != nil {
-				t.Errorf("%s has a broken link: %v", page, err)
-			}
-		}
-		return nil
-	}))
+	output(t, shell(checkout, `packaging/copy-manual "$1"; diff -r -x Chart.yaml "$1" "$2"`, t.TempDir(), dir)) // the chart's version differs
 }
 
 func TestReleasedChart(t *testing.T) {

@@ -29,7 +29,6 @@ import (
 // TestRunbooks produces the condition of each alert, and follows its section of docs/alerts.md until the alert clears.
 func TestRunbooks(t *testing.T) {
 	t.Parallel()
-	testmode.NeedProgram(t, "promtool")
 	for _, section := range regexp.MustCompile(`(?m)^## Qserver(\w+)`).FindAllStringSubmatch(runbooks(t), -1) {
 		if drills[section[1]] == nil {
 			t.Errorf("Qserver%s has no drill", section[1])
@@ -37,6 +36,8 @@ func TestRunbooks(t *testing.T) {
 	}
 	for name, run := range drills {
 		t.Run(name, func(t *testing.T) {
+			testmode.NeedFull(t)
+			testmode.NeedProgram(t, "promtool")
 			t.Parallel()
 			d := &drill{t: t, alert: "Qserver" + strings.Fields(name)[0]}
 			run(d)

@@ -3,6 +3,8 @@ package repocheck
 import (
 	"fmt"
 	"io/fs"
+	"os"
+	"os/exec"
 	"path"
 	"regexp"
 	"slices"
@@ -30,6 +32,30 @@ func TestLinks(t *testing.T) {
 				t.Errorf("%s: broken link %s", page, link)
 			}
 		}
+	}
+}
+
+// TestInstalledManual checks that the release files have each page, picture and sample configuration that the manual links to.
+func TestInstalledManual(t *testing.T) {
+	dir := t.TempDir()
+	if out, err := exec.Command("../../../packaging/copy-manual", dir).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+
+	installed, notSource := os.DirFS(dir), regexp.MustCompile(`\.(md|png|svg|ya?ml|json|service)[#)]`)
+	err := fs.WalkDir(installed, ".", func(page string, _ fs.DirEntry, err error) error {
+		if err != nil || path.Ext(page) != ".md" {
+			return err
+		}
+		for _, link := range brokenLinks(installed, page, read(t, page)) {
+			if notSource.MatchString(link) {
+				t.Errorf("%s: packaging/copy-manual leaves out the target of %s", page, link)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 
