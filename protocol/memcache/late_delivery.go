@@ -16,9 +16,20 @@ func (c *conn) checkLateDelivery() {
 	}
 	c.delivering = false
 
-	slowBatch := c.batch.busy && time.Since(c.srv.started)-c.batch.began >= lateReply
-	stalled := slowBatch || c.srv.Store.StalledRecently()
-	if stalled && c.peerHungUp() {
+	batchAge, storeStalled := c.measureStall()
+	if (batchAge >= lateReply || storeStalled) && c.peerHungUp() {
 		c.missedDelivery = true
 	}
+}
+
+// measureStall returns how long the current commands have been running, and whether the store has stalled recently.
+func (c *conn) measureStall() (batchAge time.Duration, storeStalled bool) {
+	if c.srv.fakeStall != nil {
+		return c.srv.fakeStall()
+	}
+
+	if c.batch.busy {
+		batchAge = time.Since(c.srv.started) - c.batch.began
+	}
+	return batchAge, c.srv.Store.StalledRecently()
 }

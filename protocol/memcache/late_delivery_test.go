@@ -30,7 +30,8 @@ func TestHangUpDuringStallUsesNoAttempt(t *testing.T) {
 	for _, tt := range []struct {
 		name, get           string
 		jobs                int
-		stall               time.Duration
+		stall               time.Duration // of the connection's commands
+		storeStalled        bool
 		encrypted, follower bool
 		staysConnected      bool // it disconnects only after it has got its job
 		attempts            uint32
@@ -44,11 +45,15 @@ func TestHangUpDuringStallUsesNoAttempt(t *testing.T) {
 		{name: "follower", get: "get q", jobs: 1, stall: stall, follower: true},
 		{name: "follower with TLS", get: "get q", jobs: 1, stall: stall, follower: true, encrypted: true},
 		{name: "crash after the stall", get: "get q", jobs: 1, stall: stall, staysConnected: true, attempts: 1},
-		{name: "half-close without a stall", get: "get q", jobs: 1, attempts: 1},
+		{name: "stall of the store", get: "get q", jobs: 1, storeStalled: true},
+		{name: "half-close without a stall", get: "get q", jobs: 1, stall: memcache.LateReply - 1, attempts: 1},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			paused, resume := make(chan struct{}), make(chan struct{}, 1)
 			pauseInStats := func(m *memcache.Server, _ *storage.Options) {
+				if tt.stall < memcache.LateReply { // on the real clock, a stall of the machine would exceed that limit
+					m.FakeStall(tt.stall, tt.storeStalled)
+				}
 				m.ExtraStats = func(func(name, value string)) {
 					close(paused)
 					<-resume
@@ -75,17 +80,12 @@ func TestHangUpDuringStallUsesNoAttempt(t *testing.T) {
 				eventually(t, "the server cannot see the hang-up", leader.SeesHangUp)
 			}
 
-			resumedAt := time.Now()
 			resume <- struct{}{}
 			if got := strings.Count(readUntil(t, c, "MN\r\n"), "\r\njob\r\n"); got != tt.jobs {
 				t.Fatalf("got %d jobs in the reply, want %d", got, tt.jobs)
 			}
 			c.tcp.Close()
 
-			machineStalled := time.Since(resumedAt) >= memcache.LateReply || leader.store.StalledRecently()
-			if tt.stall == 0 && machineStalled {
-				t.Skip("the machine has stalled")
-			}
 			for range tt.jobs {
 				if got := deliveriesOf(t, leader); got != tt.attempts {
 					t.Errorf("a job has used %d attempts, want %d", got, tt.attempts)
