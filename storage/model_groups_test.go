@@ -20,7 +20,7 @@ import (
 type modelVariant struct {
 	window     int   // 0: that of modelOptions
 	groupBytes int64 // for groups without slots or messages in memory; 0: the default; negative: none
-	longSkips  bool  // no read ends among deleted rows, which would cost their group its turn
+	longSkips  bool  // no read ends among deleted rows, which would cost a turn
 	grouped    bool
 	keyed      bool
 }
@@ -36,11 +36,10 @@ func (r *modelRun) stress(s *storage.Store) {
 }
 
 func (r *modelRun) turn(q string, skips bool) modelTurn {
-	if g := r.m.groups[q]; !r.variant.longSkips { // a group may lose its turn to another, or to a message without a group
+	// A read that ends among deleted rows costs its group the turn. The same holds for the messages without a group: see SkipCold.
+	if g := r.m.groups[q]; !r.variant.longSkips {
 		clear(g.passedBy)
-		if g.owed == "grouped" {
-			g.owed = ""
-		}
+		g.owed = ""
 	}
 	return r.m.turn(q, skips)
 }
@@ -299,6 +298,24 @@ func TestModelOfOrderedSuspect(t *testing.T) {
 		ops[i].Queue = "a"
 	}
 	if err := playModel(t, modelRun{variant: modelVariant{grouped: true}}, ops); err != nil {
+		t.Error(err)
+	}
+}
+
+// After a crash, the purged rows are still in the tree. The message behind them has no group, and loses its turn to a group while
+// the gets skip those rows.
+func TestModelOfUngroupedMessageBehindPurgedRows(t *testing.T) {
+	ops := slices.Concat(
+		slices.Repeat([]modelOp{{Verb: "put"}}, 50),
+		[]modelOp{{Verb: "checkpoint"}, {Verb: "purge"}, {Verb: "put"}},
+		slices.Repeat([]modelOp{{Verb: "put", Group: "g"}}, 3),
+		[]modelOp{{Verb: "crash"}},
+		slices.Repeat([]modelOp{{Verb: "get"}}, 4),
+	)
+	for i := range ops {
+		ops[i].Queue, ops[i].N, ops[i].Replica = "a", 1, "all"
+	}
+	if err := playModel(t, modelRun{variant: modelVariant{grouped: true, window: 1, groupBytes: -1}}, ops); err != nil {
 		t.Error(err)
 	}
 }
