@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"qserver/storage"
@@ -63,6 +64,10 @@ func TestFollowerLeadsWithoutWritingItsTree(t *testing.T) {
 }
 
 func TestFollowerMovesADelayedRowThatIsReplaced(t *testing.T) {
+	synctest.Test(t, testFollowerMovesADelayedRowThatIsReplaced)
+}
+
+func testFollowerMovesADelayedRowThatIsReplaced(t *testing.T) {
 	follower := &modelReplica{dir: t.TempDir()}
 	o := storage.Options{Consensus: &fakeConsensus{}, SegmentBytes: 1 << 20, MinFreeDisk: 1}
 	var err error
