@@ -140,6 +140,7 @@ func TestServerThatRefusesStatsIsUsed(t *testing.T) {
 func TestFailedSearchKeepsTheConnection(t *testing.T) {
 	c, nodes := fakeCluster(t, "follower", "leader")
 	nodes[1].frozen.Store(true)
+	c.config.quickTimeout = quickDialTimeout
 	cn := openAt(t, c, 0)
 
 	wantCounts(t, c, "q", Counts{})
@@ -159,6 +160,7 @@ func TestNewConnectionDoesNotSearch(t *testing.T) {
 func TestSearchWaitsForOneLookupAndRemembersAddresses(t *testing.T) {
 	t.Parallel()
 	c := connect(t, "a.test:1,b.test:1")
+	c.config.quickTimeout = quickDialTimeout
 	c.config.resolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
 		<-t.Context().Done()
 		return nil, t.Context().Err()
@@ -191,11 +193,9 @@ func TestSearchAndQuestionAskOnlyCurrentAddresses(t *testing.T) {
 		t.Error("the search has moved to a host's former address")
 	}
 
-	// Only a lookup that was really late, as on a loaded machine, may leave the former address.
 	c.config.hosts = []string{"localhost:1"}
 	c.ranking.remember(0, []endpoint{old})
-	start := time.Now()
-	if got := c.candidates(t.Context(), 0, old); slices.Contains(got, old) && time.Since(start) < quickDialTimeout {
+	if got := c.candidates(t.Context(), 0, old); slices.Contains(got, old) {
 		t.Errorf("the addresses to ask are %v, want those of localhost:1", got)
 	}
 }
@@ -211,8 +211,9 @@ func TestJobReservedBeforeAMoveIsAckedAfterIt(t *testing.T) {
 	}
 
 	c.pinned = false
-	for start := time.Now(); nodes[1].commands.Load() == 0 && time.Since(start) < time.Minute; time.Sleep(minPause) {
-		wantCounts(t, c, "q", Counts{Reserved: 1})
+	wantCounts(t, c, "q", Counts{Reserved: 1})
+	if nodes[1].commands.Load() == 0 {
+		t.Fatal("the call went to the follower, want the leader")
 	}
 	_, err := old.socket.Write([]byte("\r\n"))
 	wantError(t, err, net.ErrClosed)

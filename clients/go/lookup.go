@@ -25,7 +25,7 @@ func (c *Client) refresh(ctx context.Context, host int) {
 		return
 	}
 
-	wait, endWait := context.WithTimeout(context.Background(), quickDialTimeout)
+	wait, endWait := context.WithTimeout(context.Background(), c.config.quickTimeout)
 	pending, joined := c.ranking.lookups.LoadOrStore(host, wait)
 	go func() {
 		defer endWait()

@@ -44,8 +44,11 @@ func must[T any](v T, err error) T {
 	return v
 }
 
+// connect returns a client that does not pass over a slow host, so that a stall of the machine cannot change the order in which
+// it tries them. A test with a silent host must restore quickDialTimeout.
 func connect(t *testing.T, url string) *Client {
 	c := must(NewClient(url))
+	c.config.quickTimeout = time.Minute
 	t.Cleanup(func() { c.Close() })
 	return c
 }

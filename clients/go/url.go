@@ -27,14 +27,15 @@ type config struct {
 
 	fromEnvironment bool // the URL is QSERVER_URL, or the default
 
-	resolver *net.Resolver // nil, except in tests
+	resolver     *net.Resolver // nil, except in tests
+	quickTimeout time.Duration // quickDialTimeout, except in tests
 }
 
 // parseURL parses a URL such as "qserver://user:password@host1,host2:11211?timeout=5", or the path of a Unix socket. It
 // does not use url.Parse, which cannot parse a list of hosts. Its errors quote only option names, because any other
 // part of a malformed URL can be the password.
 func parseURL(raw string) (*config, error) {
-	parsed := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
+	parsed := &config{timeout: 10 * time.Second, retry: 15 * time.Second, quickTimeout: quickDialTimeout}
 
 	raw = strings.TrimSpace(raw) // a secret from a file often ends in a line break
 	if strings.HasPrefix(raw, `"`) || strings.HasPrefix(raw, "'") {

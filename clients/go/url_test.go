@@ -29,7 +29,8 @@ func TestURLs(t *testing.T) {
 		t.Fatalf("no vectors: %v", err)
 	}
 	for _, v := range vectors.Valid {
-		want := &config{nil, v.User, v.Password, v.TLS, v.CA, v.Cert, v.Key, time.Duration(v.Timeout * 1e9), time.Duration(v.Retry * 1e9), v.Prefix, false, nil}
+		want := &config{nil, v.User, v.Password, v.TLS, v.CA, v.Cert, v.Key, time.Duration(v.Timeout * 1e9), time.Duration(v.Retry * 1e9), v.Prefix, false, nil,
+			quickDialTimeout}
 		for _, h := range v.Hosts {
 			want.hosts = append(want.hosts, cmp.Or(h.Path, net.JoinHostPort(h.Host, h.Port.String())))
 		}

@@ -237,6 +237,7 @@ func TestWorkerLeavesASilentHostWithinTheLease(t *testing.T) {
 				return true
 			})
 			w := Worker{Client: connect(t, silent+","+next+"?timeout=600"), Queues: []string{"q"}, Lease: 3 * time.Second}
+			w.Client.config.quickTimeout = quickDialTimeout
 			w.Handler = func(context.Context, *Job) error {
 				if started.Store(true); request == "extension" {
 					<-ctx.Done()
