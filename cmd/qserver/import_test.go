@@ -10,8 +10,6 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -122,12 +120,11 @@ func (s *importServer) list(queue, state string) []apitypes.Message {
 
 // intercept passes the requests of later commands to handle, along with a handler that forwards them to the server.
 func (s *importServer) intercept(handle func(w http.ResponseWriter, r *http.Request, server http.Handler)) {
-	server := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.AdminAddr()})
+	server := proxyTo(s.t, s.AdminAddr())
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// The proxy may still read the body after its response has begun, when the original is closed.
 		body, _ := io.ReadAll(r.Body)
 		r.Body = io.NopCloser(bytes.NewReader(body))
-		r.Header["X-Forwarded-For"] = nil
 		handle(w, r, server)
 	}))
 	s.t.Cleanup(proxy.Close)

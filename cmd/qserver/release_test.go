@@ -5,8 +5,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -67,12 +65,11 @@ func TestOldServerIsRefusedToAUserOfSomeQueues(t *testing.T) {
 func TestReleaseCheckIsRareAndSurvivesAProxy(t *testing.T) {
 	t.Parallel()
 	node := harness.StartNode(t, "-admin", harness.FreeAddress(t))
-	backend := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: node.HTTP})
+	backend := proxyTo(t, node.HTTP)
 
 	var checks atomic.Int64
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasSuffix(r.URL.Path, "/cancel") {
-			r.Host = node.HTTP
 			backend.ServeHTTP(w, r)
 			return
 		}

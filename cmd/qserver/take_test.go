@@ -21,15 +21,23 @@ import (
 	"qserver/internal/apitypes"
 )
 
+// proxyTo returns a reverse proxy whose requests count as local. Others get a challenge that is valid only on its own connection,
+// and a Transport drops a connection after a stall of 50 ms.
+func proxyTo(t *testing.T, address string) *httputil.ReverseProxy {
+	transport := new(http.Transport) // every httptest.Server closes the default one's idle connections when it ends
+	t.Cleanup(transport.CloseIdleConnections)
+	return &httputil.ReverseProxy{Transport: transport, Rewrite: func(r *httputil.ProxyRequest) { // Rewrite adds no X-Forwarded-For
+		r.SetURL(&url.URL{Scheme: "http", Host: address})
+	}}
+}
+
 // startCountedServer starts a server behind a proxy, which calls onRequest with the last part of each request's path.
 // It returns the proxy's address.
 func startCountedServer(t *testing.T, onRequest func(endpoint string)) (*harness.Process, string) {
 	server := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
-	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: server.HTTP})
-	forward.Transport = &http.Transport{MaxConnsPerHost: 1} // a challenge is valid only on its own connection
+	forward := proxyTo(t, server.HTTP)
 	forward.ModifyResponse = func(response *http.Response) error {
-		// A challenge precedes each request, and the check of the release precedes the first.
-		if response.StatusCode != http.StatusUnauthorized && response.StatusCode != http.StatusMethodNotAllowed {
+		if response.StatusCode != http.StatusMethodNotAllowed { // the check of the release precedes the first request
 			onRequest(path.Base(response.Request.URL.Path))
 		}
 		return nil
