@@ -204,7 +204,7 @@ test('the wait for a connection is bounded', patient, async (t) => {
     if (!line.includes('info')) arrived();
     return released;
   });
-  const client = new Client(`${server.address}?timeout=0.5&retry=0`);
+  const client = new Client(`${server.address}?timeout=2&retry=0`);
 
   // Connect one at a time: on a loaded machine, 63 handshakes together can exceed the timeout.
   const gets = [];

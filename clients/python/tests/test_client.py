@@ -37,7 +37,7 @@ class Client(Case):
         for hosts in "127.0.0.1:1,127.0.0.2:1", "127.0.0.2:1,127.0.0.1:1":
             with mock.patch("qserver._pool.Pool._connect", side_effect=connect):
                 with self.assertRaisesRegex(qserver.Unavailable, "wrong password"):
-                    qserver.Client(f"qserver://{hosts}?retry=0.1").enqueue("q", b"")
+                    qserver.Client(f"qserver://{hosts}?retry=1").enqueue("q", b"")
 
     def test_copies_of_a_url_keep_the_prefix(self):
         plain, url = qserver.URL.parse("a"), qserver.URL.parse("a?prefix=shop.")

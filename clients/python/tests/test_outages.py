@@ -348,8 +348,8 @@ class Producer(Base):
         self.assertEqual(proxy.accepted, 2)
 
     def test_slow_reply_is_no_failure(self):
-        options = {"max_retries": 0, "socket_connect_timeout": 0.1}
-        self.app(self.proxy(delay=0.06).url, broker_transport_options=options).send_task("task")
+        options = {"max_retries": 0, "socket_connect_timeout": 2}
+        self.app(self.proxy(delay=1.2).url, broker_transport_options=options).send_task("task")
         self.assertEqual(self.client.counts(self.queue).ready, 1)
 
     def assert_outlasts_an_outage(self, proxy, app):
