@@ -28,12 +28,8 @@ func leaseExpired(t *testing.T, s *harness.Process) bool {
 // testWorkerInProcess repeats scenarios of e2e/workers for worker.php. It calls Worker::runInProcess, which no subject there does.
 func testWorkerInProcess(t *testing.T, command []string) {
 	for name, test := range map[string]func(t *testing.T){
-		"a long job": func(t *testing.T) {
-			harness.RetryIfStarved(t, func(scale int) *harness.Miss { return tryLongJob(t, command, false, 2*scale) })
-		},
-		"a long job over TLS": func(t *testing.T) {
-			harness.RetryIfStarved(t, func(scale int) *harness.Miss { return tryLongJob(t, command, true, 2*scale) })
-		},
+		"a long job":                func(t *testing.T) { testLongJob(t, command, false) },
+		"a long job over TLS":       func(t *testing.T) { testLongJob(t, command, true) },
 		"a server restart in a job": func(t *testing.T) { testWorkerAcksAfterRestart(t, command) },
 		"kill -9 in a job":          func(t *testing.T) { testWorkerKilled(t, command) },
 	} {
@@ -44,8 +40,9 @@ func testWorkerInProcess(t *testing.T, command []string) {
 	}
 }
 
-// tryLongJob restarts the server under an idle worker, and then sends SIGTERM during a job that outlasts its lease.
-func tryLongJob(t *testing.T, command []string, tls bool, lease int) *harness.Miss {
+// testLongJob restarts the server under an idle worker, and then sends SIGTERM during a job that outlasts its lease.
+func testLongJob(t *testing.T, command []string, tls bool) {
+	const lease = 3 // seconds; an extension is due after the first
 	s, done := startLoginServer(t), filepath.Join(t.TempDir(), "done")
 	variables := append(s.variables, fmt.Sprint("LEASE=", lease))
 	if !tls {
@@ -58,7 +55,6 @@ func tryLongJob(t *testing.T, command []string, tls bool, lease int) *harness.Mi
 	s.Stop()
 	s.Start()
 	s.HTTP = loginOfAnn + s.HTTP
-	stalls := harness.WatchStalls(t, s.Process, &harness.Process{Pid: w.cmd.Process.Pid})
 	s.enqueue(t, "long wait "+done)
 	w.wantLines(t, runs...)
 	w.cmd.Process.Signal(syscall.SIGTERM)
@@ -68,7 +64,7 @@ func tryLongJob(t *testing.T, command []string, tls bool, lease int) *harness.Mi
 	finishJob(t, done)
 	w.wantEnd(t)
 	if leaseExpired(t, s.Process) {
-		return &harness.Miss{Failure: "the lease expired while the job ran", Evidence: stalls.Over(time.Duration(lease) * time.Second / 2)}
+		t.Fatal("the lease expired while the job ran")
 	}
 	if other != "STORED\r\nEND\r\n" || during != (counts{reserved: 1}) {
 		t.Errorf("the job was given away while it ran: got %q and %+v", other, during)
@@ -77,7 +73,6 @@ func tryLongJob(t *testing.T, command []string, tls bool, lease int) *harness.Mi
 		t.Errorf("got %+v, want the long job acked and the next one ready", got)
 	}
 	w.wantLines(t, runs...)
-	return nil
 }
 
 // testWorkerAcksAfterRestart ends a job while the server is down.

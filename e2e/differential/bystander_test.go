@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testmode"
 )
 
@@ -44,37 +43,31 @@ func bystanderTable(t *testing.T, alarms ...falseAlarm) {
 			}
 			t.Parallel()
 
-			harness.RetryIfStarved(t, func(scale int) *harness.Miss {
-				o := newOutage(t, qserver, alarm.store)
-				miss := o.playFalseAlarm(alarm, time.Duration(scale)*bystanderLimit)
-				if miss == nil {
-					o.checkVerdict(alarm)
-				}
-				return miss
-			})
+			o := newOutage(t, qserver, alarm.store)
+			o.playFalseAlarm(alarm)
+			o.checkVerdict(alarm)
 		})
 	}
 }
 
-// playFalseAlarm returns a miss unless the healthy jobs have run within limit of the bad job's start.
-func (o *outage) playFalseAlarm(alarm falseAlarm, limit time.Duration) *harness.Miss {
+// playFalseAlarm fails unless the healthy jobs have run within bystanderLimit of the bad job's start.
+func (o *outage) playFalseAlarm(alarm falseAlarm) {
 	o.env = append(o.env, fmt.Sprint("TEST_JOBS=", bystanders))
 	alarm.produce(o)
 
 	o.supervise(alarm.worker)
 	o.await("bad", 1)
-	began, stalls := time.Now(), harness.WatchStalls(o.T, o.worker)
+	began := time.Now()
 	o.until("the healthy jobs", func() bool {
 		o.supervise(alarm.worker)
-		return o.count("ran") >= bystanders || time.Since(began) > limit
+		return o.count("ran") >= bystanders || time.Since(began) > bystanderLimit
 	})
 
 	result := fmt.Sprintf("%d of %d healthy jobs ran in %.1f s", o.count("ran"), bystanders, time.Since(began).Seconds())
-	o.Log(result)
 	if o.count("ran") < bystanders {
-		return &harness.Miss{Failure: result, Evidence: stalls.Over(time.Second)}
+		o.Fatal(result)
 	}
-	return nil
+	o.Log(result)
 }
 
 // checkVerdict verifies that the bad job has used its attempt, or else that the check is known to be fooled.

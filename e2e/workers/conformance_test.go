@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testmode"
 )
 
@@ -170,12 +169,9 @@ func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {
 		t.Skipf("%s lacks %s: %s", s.name, row.needs, reason)
 	}
 	t.Parallel()
-	harness.RetryIfStarved(t, func(scale int) *harness.Miss {
-		c := newTrial(t, s)
-		c.encoder, c.margin = encoder, scale
-		row.run(c)
-		return c.missed
-	})
+	c := newTrial(t, s)
+	c.encoder = encoder
+	row.run(c)
 }
 
 func (c *trial) has(f feature) bool { return c.subject.lacks[f] == "" }

@@ -170,22 +170,19 @@ func TestLaravelTimeoutSparesTheAck(t *testing.T) {
 	scenario{run: func(c *trial) {
 		c.serve()
 		proxy := c.proxy(nil)
-		w := c.work(workerOptions{url: patientURL(proxy.address), timeout: 2 * c.margin})
+		w := c.work(workerOptions{url: patientURL(proxy.address), timeout: shortLimit})
 		c.warmUp()
 		w.stopping = true
-		stalls := c.watch()
 		job, finish := c.startJob()
 		proxy.redirect(harness.FreeAddress(c))
 		finish()
-		time.Sleep(c.margins(2.5))
+		time.Sleep(pastShortLimit)
 		if !w.Running() {
-			c.miss(stalls.Over(c.margins(1)), "the worker timed out")
-			return
+			c.Fatal("the worker timed out")
 		}
 		proxy.redirect(c.server.Addr)
 		if c.drain("jobs").Dead > 0 {
-			c.miss(stalls.Over(c.margins(1)), "the job timed out")
-			return
+			c.Fatal("the job timed out")
 		}
 		c.wantAcked("jobs", job)
 	}}.test(t, s, newJobEncoder(t, s))

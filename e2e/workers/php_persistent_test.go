@@ -14,7 +14,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
@@ -156,26 +155,23 @@ func TestPHPPersistentConnections(t *testing.T) {
 				}
 				return true
 			})
-			both := fmt.Sprintf(`($client = client(str_replace('@', '@%s,', getenv('QSERVER_URL'))))->enqueue('jobs', '');`, listener.Addr())
-			stalls := harness.WatchStalls(s, s.server, s.process)
+			both := fmt.Sprintf(`setShortTimeout(%d);
+				($client = client(str_replace('@', '@%s,', getenv('QSERVER_URL'))))->enqueue('jobs', '');`, shortLimit, listener.Addr())
 			s.sockets(both, 1)
 			frozen.Store(true)
 			before := first.accepted.Load()
 			if second := s.sockets(both, 1); s.sockets(both, 1) != second || first.accepted.Load() > before {
-				s.miss(stalls.Over(100*time.Millisecond), "the requests did not stay on one connection to the second server")
+				s.Error("the requests did not stay on one connection to the second server")
 			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			harness.RetryIfStarved(t, func(int) *harness.Miss {
-				c, dir := newTrial(t, subject{}), t.TempDir()
-				ca := harness.NewAuthority(t, dir, "ca")
-				cert, key := ca.Issue(t, dir, "server", 2)
-				c.serve("-auth-file", c.authFile(), "-tls-cert", cert, "-tls-key", key, "-max-item-size", "512KiB")
-				test(startPHPSite(c, phpCommand(t, ""), "qservers://bob:s3cret@"+c.server.Addr+"?timeout=600&retry=0&ca="+ca.File))
-				return c.missed
-			})
+			c, dir := newTrial(t, subject{}), t.TempDir()
+			ca := harness.NewAuthority(t, dir, "ca")
+			cert, key := ca.Issue(t, dir, "server", 2)
+			c.serve("-auth-file", c.authFile(), "-tls-cert", cert, "-tls-key", key, "-max-item-size", "512KiB")
+			test(startPHPSite(c, phpCommand(t, ""), "qservers://bob:s3cret@"+c.server.Addr+"?timeout=600&retry=0&ca="+ca.File))
 		})
 	}
 }

@@ -3,7 +3,6 @@
 package workers
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -59,9 +58,6 @@ func runSelection(t *testing.T, selection []string, dir, server string) {
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "QSERVER_TEST_BINARY="+server)
 	out, err := cmd.CombinedOutput()
-	for _, retry := range regexp.MustCompile(`(?m)^RETRY: (.*)`).FindAllSubmatch(out, -1) {
-		fmt.Printf("RETRY: %s/%s\n", t.Name(), retry[1])
-	}
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

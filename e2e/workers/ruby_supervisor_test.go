@@ -14,7 +14,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"qserver/e2e/support/harness"
 )
@@ -115,12 +114,11 @@ func (c *trial) crashingProcesses() {
 	c.set("max_deliveries", 1)
 	c.put("jobs", "crash", "crash", "good")
 	w := c.startWorker(c.rubyWorker("--processes", "1", "jobs"))
-	stalls := c.watch()
 	c.wantDead("WorkerLost", "WorkerLost")
 	c.wantOnce("good")
 	w.awaitOutput("SIGKILL (signal 9)); starting another process in 0.25 s")
 	if output := w.Output(); !strings.Contains(output, "process in 0.5 s") {
-		c.miss(stalls.Over(time.Second), "the pause did not double:\n%s", output)
+		c.Errorf("the pause did not double:\n%s", output)
 	}
 }
 
@@ -184,7 +182,6 @@ func (c *trial) interruptJobs(signal syscall.Signal, timeout, kind string) {
 		second = "freezing"
 	}
 	c.awaitEvent("start", second, 1)
-	stalls := c.watch()
 	w.signal(signal, false)
 	c.await("a release", func() bool { return c.counts("jobs").Reserved < 2 })
 	if running := slices.IndexFunc(c.jobProcesses(), processRuns); running >= 0 {
@@ -198,7 +195,7 @@ func (c *trial) interruptJobs(signal syscall.Signal, timeout, kind string) {
 		c.Errorf("the interruption was logged as a crash:\n%s", w.Output())
 	}
 	if kind == "program" && len(c.logged("ensure ")) != 2 {
-		c.miss(stalls.Over(time.Second/2), "the ensure clauses did not run")
+		c.Error("the ensure clauses did not run")
 	}
 }
 
@@ -309,13 +306,11 @@ func (c *trial) asProcessOne() {
 	job := "wait " + filepath.Join(c.TempDir(), "unkillable")
 	c.put("jobs", job)
 	c.awaitEvent("start", job, 1)
-	stalls := c.watch()
 	w.stopping = true
 	c.must(syscall.Kill(supervisor, syscall.SIGTERM))
 	w.WantExit(0)
 	if c.counts("jobs").Reserved > 0 {
-		c.miss(stalls.Over(time.Second/2), "the supervisor exited before the job was released")
-		return
+		c.Fatal("the supervisor exited before the job was released")
 	}
 	c.wantStopped(3, 1)
 }

@@ -101,7 +101,7 @@ func (c *trial) canceledBatch() {
 // callbackWaitsForCanceledMember cancels a member whose handler ignores that for longer than its lease. Only qserver work
 // stops it. The callback must come after the handler, and because of the worker's reply rather than an expired lease.
 func (c *trial) callbackWaitsForCanceledMember() {
-	const lease, extensionsInLease = 2, 3
+	const extensionsInLease = 3
 	c.serve()
 	c.openBatch()
 	running, finish := c.blockingJob()
@@ -118,7 +118,7 @@ func (c *trial) callbackWaitsForCanceledMember() {
 		}
 		return true
 	})
-	c.work(workerOptions{url: patientURL(proxy.address), lease: lease * max(1, c.margin)})
+	c.work(workerOptions{url: patientURL(proxy.address), lease: shortLimit})
 	c.awaitEvent("start", running, 1)
 
 	conn := c.server.Connect(c)

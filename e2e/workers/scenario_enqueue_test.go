@@ -51,11 +51,10 @@ func (c *trial) repeatedEnqueue() {
 func (c *trial) unknownOutcome() {
 	c.serve()
 	proxy := c.proxy(func(response bool, chunk []byte) bool { return !response || !storedResponse.Match(chunk) })
-	p := c.produce(fmt.Sprintf("qserver://%s?timeout=50&retry=%d", proxy.address, 2*c.margin))
-	stalls := harness.WatchStalls(c, c.server, p.Process)
+	p := c.produce(fmt.Sprintf("qserver://%s?timeout=50&retry=%d", proxy.address, shortLimit))
 	got := c.tryEnqueue(p, "jobs", enqueueOptions{}, "job")
 	if items := c.counts("jobs").Items; items == 0 {
-		c.miss(stalls.Over(c.margins(2)), "the job was not sent: %s", got.Error)
+		c.Errorf("the job was not sent: %s", got.Error)
 	} else if items > 1 || !strings.Contains(strings.ToLower(got.Error), "unknown") {
 		c.Errorf("got %d jobs and the error %q, want one job and an unknown outcome", items, got.Error)
 	}

@@ -104,20 +104,19 @@ func (c *trial) undecodableBody() {
 // longerThanLease needs extensions both before and after SIGTERM. Whatever sends them must reconnect, with TLS and a login.
 func (c *trial) longerThanLease() {
 	options := c.serveTLS()
-	w := c.work(workerOptions{url: patientURL(withLogin("ann", annPassword, c.server.Addr)) + options, lease: 2 * c.margin, retry: true})
+	w := c.work(workerOptions{url: patientURL(withLogin("ann", annPassword, c.server.Addr)) + options, lease: shortLimit, retry: true})
 	c.warmUp()
 	c.server.Stop()
 	c.server.Start()
-	stalls, lapsed := c.watch(), c.counts("jobs").Lapsed
+	lapsed := c.counts("jobs").Lapsed
 	job, finish := c.startJob()
-	time.Sleep(c.margins(2.5))
+	time.Sleep(pastShortLimit)
 	w.signal(syscall.SIGTERM, false)
-	time.Sleep(c.margins(2.5))
+	time.Sleep(pastShortLimit)
 	finish()
 	w.WantExit(0)
 	if c.counts("jobs").Lapsed > lapsed {
-		c.miss(stalls.Over(c.margins(1)), "the lease expired while the job ran") // an extension is due after a third of the lease
-		return
+		c.Fatal("the lease expired while the job ran")
 	}
 	c.wantAcked("jobs", job)
 }
@@ -127,13 +126,11 @@ func (c *trial) hangingJob() {
 	c.set("max_deliveries", 1)
 	job, finish := c.blockingJob()
 	c.put("jobs", job)
-	c.work(workerOptions{timeout: 2 * c.margin}).restarts = 2
+	c.work(workerOptions{timeout: shortLimit}).restarts = 2
 	c.wantDead(`(?i)time.?(d.)?(out|limit)`)
-	stalls := c.watch()
 	c.put("jobs", "next")
 	if c.drain("jobs").Dead > 1 {
-		c.miss(stalls.Over(c.margins(1)), "the next job failed too: %+.300v", c.messages("dead"))
-		return
+		c.Fatalf("the next job failed too: %+.300v", c.messages("dead"))
 	}
 	c.wantOnce("next")
 	c.settle()

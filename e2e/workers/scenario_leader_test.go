@@ -42,10 +42,9 @@ func (c *trial) startBusyPair(concurrency int, hosts func(nodes []string) []stri
 	return p
 }
 
-// flow starts the jobs, and measures the stalls from then on.
-func (p busyPair) flow() *harness.Stalls {
+// flow starts the jobs.
+func (p busyPair) flow() {
 	p.stream.keepBacklog(func() int64 { return p.ofWorker.acks.Load() + p.extraJobs.Load() })
-	return harness.WatchStalls(p, p.server, p.workers[0].Process, p.stream.producer.Process)
 }
 
 // holdCommands makes both programs wait for a reply until release is called. The nodes still answer probes.
@@ -140,7 +139,7 @@ func (c *trial) followLeader() {
 		p.stream.send(longJob)
 	}
 
-	stalls := p.flow()
+	p.flow()
 	p.awaitLeader("the first leader", 4)
 
 	p.elect(follows, follows, leads, follows, follows)
@@ -173,7 +172,7 @@ func (c *trial) followLeader() {
 		// The search belongs to the language's package. Other subjects' jobs can be too slow to show that calls go on.
 		hasQuickJobs := isLanguageClient(c.subject) && c.subject.name != commandSubject.name
 		if hasQuickJobs && f.stopped.Load() > 0 && f.flowed.Load() == 0 {
-			c.miss(stalls.Over(250*time.Millisecond), "the %s's calls waited for its probe of a silent host", f.program)
+			c.Errorf("the %s's calls waited for its probe of a silent host", f.program)
 		}
 	}
 }
@@ -188,7 +187,7 @@ func (c *trial) frozenLeader() {
 	c.work(workerOptions{url: patientURL(ofIdle.addresses()...), queues: []string{idleQueue}})
 	c.put(idleQueue, "before")
 	c.wantAcked(idleQueue, "before")
-	stalls := p.flow()
+	p.flow()
 	p.awaitLeader("the first leader", 0)
 
 	start := time.Now()
@@ -207,7 +206,7 @@ func (c *trial) frozenLeader() {
 	p.awaitLeader("the second leader", 2)
 	c.wantAcked(idleQueue, "after")
 	if took := time.Since(start); took > beforeTimeout {
-		c.miss(stalls.Over(firstTry), "the programs left the frozen leader after %v, want well before their timeout", took)
+		c.Errorf("the programs left the frozen leader after %v, want well before their timeout", took)
 	}
 	p.stream.finish()
 }
@@ -219,7 +218,7 @@ func (c *trial) slowLeader() {
 		slots = 3 // they share their questions
 	}
 	p := c.startBusyPair(slots, slices.Clone, leads, follows, follows)
-	stalls := p.flow()
+	p.flow()
 	p.awaitLeader("the leader", 0)
 
 	start := time.Now()
@@ -233,15 +232,15 @@ func (c *trial) slowLeader() {
 
 	for i, f := range p.clusters {
 		if n := f.commands.Load() - held[i]; n > 0 {
-			c.miss(stalls.Over(firstTry), "the %s sent %d more commands, want it to wait for its replies", f.program, n)
+			c.Errorf("the %s sent %d more commands, want it to wait for its replies", f.program, n)
 		}
 
 		processes := int64(1)
 		if f == p.ofWorker && (c.subject.name == "ruby" || c.subject.name == "python") {
 			processes = 2 // the process that extends leases checks the server every second, so it is late too
 		}
-		if n, took := f.probes.Load(), time.Since(start); n > processes*int64(took/lateAfter)+int64(c.margin) {
-			c.miss(stalls.Over(firstTry), "the %s asked %d times in %v, want once a second", f.program, n, took)
+		if n, took := f.probes.Load(), time.Since(start); n > processes*int64(took/lateAfter)+1 {
+			c.Errorf("the %s asked %d times in %v, want once a second", f.program, n, took)
 		}
 	}
 	release()
@@ -251,7 +250,7 @@ func (c *trial) slowLeader() {
 // nowhereToMove has two addresses that both claim to lead, as those of a load balancer may, and then two without a cluster.
 func (c *trial) nowhereToMove() {
 	p := c.startBusyPair(1, slices.Clone, leads, leads)
-	stalls := p.flow()
+	p.flow()
 
 	wantOneSearch := func(where string) {
 		p.awaitProbes("a probe of "+where, 1)
@@ -259,7 +258,7 @@ func (c *trial) nowhereToMove() {
 		for _, f := range p.clusters {
 			const limit = 3 // a worker may have a second connection, and a slow one is passed over
 			if n := f.probes.Swap(0); n > limit {
-				c.miss(stalls.Over(100*time.Millisecond), "the %s sent %d probes to %s, want at most %d", f.program, n, where, limit)
+				c.Errorf("the %s sent %d probes to %s, want at most %d", f.program, n, where, limit)
 			}
 		}
 	}

@@ -91,22 +91,20 @@ func (c *trial) silentNode() {
 	})
 	second := c.proxy(func(bool, []byte) bool { return silent.Load() }) // until then, a client must use the first
 	// Under load, the short timeout can lose a delivery. The lease then returns it within waitLimit.
-	c.work(workerOptions{url: fmt.Sprintf("qserver://%s,%s?timeout=%d", proxy.address, second.address, 2*c.margin), lease: 45, retry: true})
+	c.work(workerOptions{url: fmt.Sprintf("qserver://%s,%s?timeout=%d", proxy.address, second.address, shortLimit), lease: 45, retry: true})
 	c.await("the worker's connection", func() bool { return proxy.accepted.Load() > 0 })
-	stalls := c.watch()
 	job, finish := c.startJob()
 	silent.Store(true)
 	finish()
 	if c.drain("jobs").Lapsed > 0 {
-		c.miss(stalls.Over(c.margins(1)), "the lease expired before the ack")
-		return
+		c.Fatal("the lease expired before the ack")
 	}
 	c.wantRecovered(job)
 }
 
 // rollingRestartAndCrash restarts every node and then kills the leader, all during one job.
 func (c *trial) rollingRestartAndCrash() {
-	c.serveProduction("-cluster-timeout", c.margins(1).String(), "-drain", "0s")
+	c.serveProduction("-cluster-timeout", "2s", "-drain", "0s")
 	prod := c.server.Production
 	c.work(workerOptions{url: clusterURL(c, prod), lease: 45, retry: true})
 	c.warmUp()
@@ -132,11 +130,7 @@ func (c *trial) rollingRestartAndCrash() {
 	c.put("jobs", "next")
 	c.awaitEvent("end", "next", 1)
 	if c.wantAcked("jobs"); c.events("start", job) > 1 {
-		evidence := ""
-		if unplanned > 0 { // such an election loses a lease in its first second
-			evidence = fmt.Sprint("unplanned elections: ", unplanned)
-		}
-		c.miss(evidence, "the job ran again")
+		c.Errorf("the job ran again, after %d unplanned elections", unplanned) // such an election loses a lease in its first second
 	}
 }
 

@@ -140,13 +140,10 @@ func (c *trial) wrongCertificate() {
 		addresses = append(addresses, "qservers://"+c.proxyOn(l, nil).address+"?timeout=50&retry=0&ca="+ca.File)
 	}
 	for _, address := range addresses {
-		const handshakeLimit = 5 * time.Second // the server's
 		p := c.produce(address)
-		stalls := harness.WatchStalls(c, c.server, p.Process)
 		if got := c.tryEnqueue(p, "jobs", enqueueOptions{}, "job").Error; !strings.Contains(strings.ToLower(got), "cert") {
 			c.wantItems(0)
-			c.miss(stalls.Over(handshakeLimit/2), "%s raised %q, want a certificate error", address, got)
-			return
+			c.Fatalf("%s raised %q, want a certificate error", address, got)
 		}
 	}
 	c.wantItems(0)

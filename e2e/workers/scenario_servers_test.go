@@ -131,21 +131,20 @@ func (c *trial) longLivedProducer(s serverPair) {
 		}
 		return true
 	})
-	p := c.produceAs(s.subject, fmt.Sprintf("qserver://%s?timeout=%d&retry=50", s.hosts, c.margin))
+	p := c.produceAs(s.subject, fmt.Sprintf("qserver://%s?timeout=%d&retry=50", s.hosts, shortLimit))
 	c.enqueue(p, "jobs", enqueueOptions{}, "job")
 	first.redirect(c.server.Addr)
 	c.enqueue(p, "jobs", enqueueOptions{}, "after the restart")
 
 	c.proxyOn(listenAt(c, s.second), nil)
 	frozen.Store(true)
-	stalls := harness.WatchStalls(c, c.server, p.Process)
 	c.enqueue(p, "jobs", enqueueOptions{}, "in the freeze")
 	before := first.accepted.Load()
 	for range 3 {
 		c.enqueue(p, "jobs", enqueueOptions{}, "later")
 	}
 	if c.wantItems(6); first.accepted.Load() > before {
-		c.miss(stalls.Over(c.margins(0.5)), "the producer went back to the frozen server")
+		c.Error("the producer went back to the frozen server")
 	}
 }
 

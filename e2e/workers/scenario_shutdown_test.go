@@ -42,15 +42,13 @@ func (c *trial) secondSignal() {
 	c.put("jobs", job)
 	c.awaitEvent("start", job, 1)
 
-	stalls := c.watch()
 	w.signal(syscall.SIGINT, false)
 	time.Sleep(50 * time.Millisecond) // the kernel merges signals that are pending together
 	w.signal(syscall.SIGINT, false)
 	c.settle()
 	c.settle()
 	if c.events("signaled", job) > 0 {
-		c.miss(stalls.Over(200*time.Millisecond), "a signal that was repeated at once has interrupted the job")
-		return
+		c.Fatal("a signal that was repeated at once has interrupted the job")
 	}
 
 	w.signal(syscall.SIGINT, false)

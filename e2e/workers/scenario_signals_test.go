@@ -86,13 +86,12 @@ func (c *trial) killInJob() {
 func (c *trial) crashBesideOtherJobs() {
 	c.serve()
 	c.set("max_deliveries", 1)
-	c.work(workerOptions{concurrency: 5, lease: 2 * c.margin}).restarts = 3
+	c.work(workerOptions{concurrency: 5, lease: shortLimit}).restarts = 3
 	var finishers []func()
 	for range 4 {
 		_, finish := c.startJob()
 		finishers = append(finishers, finish)
 	}
-	stalls := c.watch()
 	const fatal = "signal 9"
 	c.put("jobs", fatal)
 	c.await("the crash", func() bool { q := c.counts("jobs"); return q.Lapsed+q.Dead > 0 })
@@ -100,6 +99,6 @@ func (c *trial) crashBesideOtherJobs() {
 		finish()
 	}
 	if q := c.drain("jobs"); q.AckedTotal != 4 || q.Dead != 1 {
-		c.miss(stalls.Over(c.margins(1)), "%d jobs were acked and %d are dead letters, want 4 and 1", q.AckedTotal, q.Dead)
+		c.Errorf("%d jobs were acked and %d are dead letters, want 4 and 1", q.AckedTotal, q.Dead)
 	}
 }

@@ -21,16 +21,11 @@ func TestBystandersOfSuspects(t *testing.T) {
 		t.Run(row.String(), func(t *testing.T) {
 			testmode.NeedFull(t)
 			t.Parallel()
-			harness.RetryIfStarved(t, func(int) *harness.Miss {
-				s := harness.StartProgram(t, harness.Binary(t))
-				s.MustRun(t, "set", bystanders.Queue, "max_deliveries="+bystanders.MaxDeliveries)
-				stalls := harness.WatchStalls(t, s)
-
-				if err := row.Play(t, func() (net.Conn, error) { return net.Dial("tcp", s.Addr) }); err != nil {
-					return &harness.Miss{Failure: err.Error(), Evidence: stalls.Over(time.Second)}
-				}
-				return nil
-			})
+			s := harness.StartProgram(t, harness.Binary(t))
+			s.MustRun(t, "set", bystanders.Queue, "max_deliveries="+bystanders.MaxDeliveries)
+			if err := row.Play(t, func() (net.Conn, error) { return net.Dial("tcp", s.Addr) }); err != nil {
+				t.Error(err)
+			}
 		})
 	}
 }
@@ -40,22 +35,21 @@ func TestBystandersOfSuspects(t *testing.T) {
 func (c *trial) crashAfterRestart() {
 	c.serve()
 	c.set("max_deliveries", 1)
-	w := c.work(workerOptions{concurrency: 5, lease: 3 * c.margin})
+	w := c.work(workerOptions{concurrency: 5, lease: shortLimit})
 	for range 3 {
 		c.startJob()
 	}
 
-	stalls := c.watch()
 	c.server.Stop()
 	c.server.Start()
 	c.startJob()
 	c.await("the worker's four jobs", func() bool { return c.listedJobs() == 4 })
-	time.Sleep(c.margins(1.5)) // lets it extend each lease; the result is the same if it has not
+	time.Sleep(shortLimit * time.Second / 2) // lets it extend each lease; the result is the same if it has not
 
 	w.signal(syscall.SIGKILL, true /* group */)
 	c.await("the end of the leases", func() bool { return c.counts("jobs").Reserved == 0 })
 	if dead := c.counts("jobs").Dead; dead != 0 {
-		c.miss(stalls.Over(c.margins(1)), "%d jobs are dead letters, want none", dead)
+		c.Errorf("%d jobs are dead letters, want none", dead)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"crypto/rand"
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"net/url"
 	"path/filepath"
@@ -22,6 +21,13 @@ import (
 // waitLimit bounds every wait. It covers a framework's boot on a loaded machine.
 const waitLimit = 2 * harness.Timeout
 
+// shortLimit is the lease or timeout, in seconds, of a scenario that has to wait for it. A worker extends a lease after a third
+// of it, so a busy machine may delay any process by two seconds.
+const shortLimit = 3
+
+// pastShortLimit is a time after which a lease or timeout of shortLimit has ended.
+const pastShortLimit = shortLimit*time.Second + 500*time.Millisecond
+
 // trial is one run of a scenario against a subject. Unless a method takes a queue, it uses "jobs".
 type trial struct {
 	*testing.T
@@ -30,44 +36,14 @@ type trial struct {
 	encoder *jobEncoder // nil unless the subject is a framework
 	log     string      // the handlers' TEST_LOG
 	workers []*workerProcess
-
-	margin int           // seconds; it scales what the scenario allows where it cannot wait for a condition
-	missed *harness.Miss // set by miss
 }
 
 func newTrial(t *testing.T, s subject) *trial {
 	return &trial{T: t, subject: s, log: filepath.Join(t.TempDir(), "log")}
 }
 
-// miss records a failure that starvation could explain. It fails the test at once, unless there is evidence of starvation:
-// then the scenario runs again with a wider margin.
-func (c *trial) miss(evidence, format string, args ...any) {
-	c.missed = &harness.Miss{Failure: fmt.Sprintf(format, args...), Evidence: evidence}
-}
-
-// margins returns n times the trial's margin.
-func (c *trial) margins(n float64) time.Duration {
-	return time.Duration(n * float64(c.margin) * float64(time.Second))
-}
-
-// watch starts to measure the stalls of the test, the server and the workers.
-func (c *trial) watch() *harness.Stalls {
-	processes := []*harness.Process{c.server}
-	for _, w := range c.workers {
-		processes = append(processes, w.Process)
-	}
-	return harness.WatchStalls(c, processes...)
-}
-
-// settle gives the workers time for a step that the test cannot observe, such as handling a signal. A stall extends the
-// time, so a worker that has not taken the step by then is at fault.
-func (c *trial) settle() {
-	stalls, start := c.watch(), time.Now()
-	const pause = 500 * time.Millisecond
-	for stalled := time.Duration(0); time.Since(start) < min(pause+2*stalled, waitLimit); stalled = stalls.Longest() {
-		time.Sleep(pause / 2)
-	}
-}
+// settle gives the workers time for a step that the test cannot observe, such as handling a signal.
+func (c *trial) settle() { time.Sleep(time.Second) }
 
 // newServer starts a server that keeps its addresses across restarts.
 func (c *trial) newServer(args ...string) *harness.Process {
