@@ -51,9 +51,7 @@ func testScenarios(t *testing.T, s subject, names ...string) {
 		if i < 0 {
 			t.Fatalf("there is no scenario %q", name)
 		}
-		if row := scenarios[i]; row.only == nil || row.only(s) {
-			t.Run(name, func(t *testing.T) { row.test(t, s, nil) })
-		}
+		t.Run(name, func(t *testing.T) { scenarios[i].test(t, s, nil) })
 	}
 }
 

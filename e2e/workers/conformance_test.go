@@ -4,7 +4,6 @@ package workers
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,153 +14,121 @@ import (
 type scenario struct {
 	name  string
 	run   func(*trial)
-	needs feature            // skipped, with the subject's reason, if the subject lacks it
-	only  func(subject) bool // nil for all subjects
-	basic bool               // CI runs it with every version of a framework, and not only with the main one
+	needs feature // skipped, with the subject's reason, if the subject lacks it
 
-	// network marks a fault that the language's worker handles by itself, whatever runs the job.
-	network bool
-	// client marks a fault that the language's client handles by itself, even under a framework's own worker.
-	client bool
-
-	repeatedBy string // names a further subject for which the row is a repetition
-	onlyInCI   string // names the one subject for which the row is no repetition
-	fullOnly   bool   // CI has a cheaper test of the same behavior
+	// CI runs the row for the subjects in ci, and a full run for those in release too. A framework belongs in either only if
+	// its adapter has code of its own for the behavior.
+	ci, release subjectSet
 }
 
-func isFramework(s subject) bool { return s.framework }
-func isLanguage(s subject) bool  { return !s.framework }
-
-// isLanguageClient and runsProducer are isLanguage and runsTransport for scenarios that are about the client, and not the worker.
-// They leave out node-function, whose producer is the same program as that of node.
-func isLanguageClient(s subject) bool { return isLanguage(s) && runsProducer(s) }
-func runsProducer(s subject) bool     { return runsTransport(s) && s.name != "node-function" }
-
-// sendsProcessToken reports whether a language's worker reserves all its concurrent jobs in one process.
-func sendsProcessToken(s subject) bool { return isLanguage(s) && s.name != "php" }
-
 var scenarios = slices.Concat([]scenario{
-	{name: "ack after the job", run: (*trial).ackAfterJob, basic: true},
-	{name: "failure reasons", run: (*trial).failureReasons, basic: true},
-	{name: "failing jobs", run: (*trial).failingJobs},
-	{name: "outcomes and start line", run: (*trial).outcomes, only: isLanguage},
-	{name: "later in a group and a batch", run: (*trial).laterInGroupAndBatch, only: isLanguage, fullOnly: true},
-	{name: "exit in a job", run: (*trial).exitInJob, needs: exitReason},
-	{name: "undecodable body", run: (*trial).undecodableBody, only: isFramework},
-	{name: "longer than the lease", run: (*trial).longerThanLease, needs: leaseExtension, basic: true},
-	{name: "timeout", run: (*trial).hangingJob, needs: jobTimeout},
-	{name: "queue backoff", run: (*trial).backoffOfQueue, needs: queueBackoff},
-	{name: "backoff option", run: (*trial).backoffOfWorker, needs: backoffOption},
-	{name: "default backoff and job details", run: (*trial).retryDetails, only: isLanguage},
-	{name: "last attempt and enqueue time", run: (*trial).lastAttempt, only: isLanguage},
-	{name: "concurrency", run: (*trial).concurrentJobs, needs: concurrency},
-	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder},
+	// The basic scenarios.
+	{name: "ack after the job", run: (*trial).ackAfterJob, ci: onAll},
+	{name: "failure reasons", run: (*trial).failureReasons, ci: onAll},
+	{name: "longer than the lease", run: (*trial).longerThanLease, needs: leaseExtension, ci: onAll},
+	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }, ci: onAll},
+	{name: "bodies and queue names", run: (*trial).anyBody, ci: onAll},
+	{name: "limited group", run: (*trial).limitedGroup, ci: onAll},
 
-	{name: "ack: one round trip per job", run: (*trial).roundTripsInBacklog, needs: oneRoundTrip},
-	{name: "ack: refused", run: (*trial).refusedAck},
-	{name: "ack: SIGTERM before the next job", run: (*trial).stopBehindAck},
-	{name: "ack: empty queue", run: (*trial).ackInEmptyQueue},
-	{name: "ack: hurried", run: (*trial).hurriedAck, only: hurriesAcks},
+	{name: "failing jobs", run: (*trial).failingJobs, ci: onAll},
+	{name: "outcomes and start line", run: (*trial).outcomes, ci: onLanguages},
+	{name: "later in a group and a batch", run: (*trial).laterInGroupAndBatch, release: onLanguages},
+	{name: "exit in a job", run: (*trial).exitInJob, needs: exitReason, ci: onAll},
+	{name: "undecodable body", run: (*trial).undecodableBody, ci: onFrameworks},
+	{name: "timeout", run: (*trial).hangingJob, needs: jobTimeout, ci: onAll},
+	{name: "queue backoff", run: (*trial).backoffOfQueue, needs: queueBackoff, ci: onAll},
+	{name: "backoff option", run: (*trial).backoffOfWorker, needs: backoffOption, ci: onLanguages | onSymfony, release: onFrameworks},
+	{name: "default backoff and job details", run: (*trial).retryDetails, ci: onLanguages},
+	{name: "last attempt and enqueue time", run: (*trial).lastAttempt, ci: onLanguages},
+	{name: "concurrency", run: (*trial).concurrentJobs, needs: concurrency, ci: onLanguages | onCelery, release: onRails},
+	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder, ci: onLanguages | onOwnLoops},
 
-	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }, basic: true},
-	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},
-	{name: "SIGTERM in a get", run: (*trial).stopInGet},
-	{name: "shutdown: deadline", run: func(c *trial) { c.shutdownDeadline("raise", 0) }, only: isLanguage},
-	{name: "shutdown: second signal", run: (*trial).secondSignal, only: isLanguage},
-	{name: "shutdown: canceled member", run: func(c *trial) { c.shutdownOfCanceledMember("raise", 600) }, only: isLanguage},
-	{name: "shutdown: abandoned job", only: isLanguage, onlyInCI: "node",
-		run: func(c *trial) { c.shutdownDeadline("ignore", 5900*time.Millisecond) }},
-	{name: "shutdown: abandoned member", only: isLanguage, fullOnly: true,
-		run: func(c *trial) { c.shutdownOfCanceledMember("ignore", 2) }},
-	{name: "SIGKILL", run: (*trial).killInJob},
-	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, only: isLanguage},
-	{name: "crash after a restart", run: (*trial).crashAfterRestart, only: sendsProcessToken, fullOnly: true},
-	{name: "closed connection", run: (*trial).jobsOfClosedConnection, only: sendsProcessToken, fullOnly: true},
-	{name: "part: a job signals itself", run: (*trial).signalInJob, only: runsTransport},
+	{name: "ack: one round trip per job", run: (*trial).roundTripsInBacklog, needs: oneRoundTrip, ci: onLanguages, release: onCelery | onRails},
+	{name: "ack: refused", run: (*trial).refusedAck, ci: onLanguages, release: onCelery | onLaravel},
+	{name: "ack: SIGTERM before the next job", run: (*trial).stopBehindAck, ci: onLanguages, release: onOwnLoops},
+	{name: "ack: empty queue", run: (*trial).ackInEmptyQueue, ci: onLanguages, release: onCelery | onLaravel},
+	{name: "ack: hurried", run: (*trial).hurriedAck, ci: onGo | onNode},
 
-	{name: "restart", run: (*trial).serverRestart, only: runsTransport},
-	{name: "no leader", run: (*trial).noLeader, only: runsTransport, network: true},
-	{name: "silent node", run: (*trial).silentNode, only: runsTransport, client: true},
-	{name: "cluster", run: (*trial).rollingRestartAndCrash, only: runsTransport, network: true},
-	{name: "broken TLS", run: (*trial).brokenTLS, only: runsTransport, client: true},
-	{name: "wrong credentials", run: (*trial).wrongCredentials, only: func(s subject) bool {
-		return !s.framework || strings.HasPrefix(s.name, "laravel") && runsTransport(s)
-	}},
-	{name: "stale node", run: (*trial).staleNode, only: runsTransport, client: true},
-	{name: "wrong server", run: (*trial).wrongServer, only: isLanguageClient},
-	{name: "no key options", run: (*trial).noKeyOptions, only: isLanguage},
-	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguageClient},
+	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal, ci: onLanguages, release: onOwnLoops},
+	{name: "SIGTERM in a get", run: (*trial).stopInGet, ci: onLanguages | onOwnLoops},
+	{name: "shutdown: deadline", run: func(c *trial) { c.shutdownDeadline("raise", 0) }, ci: onLanguages},
+	{name: "shutdown: second signal", run: (*trial).secondSignal, ci: onLanguages},
+	{name: "shutdown: canceled member", run: func(c *trial) { c.shutdownOfCanceledMember("raise", 600) }, ci: onLanguages},
+	{name: "shutdown: abandoned job", run: func(c *trial) { c.shutdownDeadline("ignore", 5900*time.Millisecond) }, ci: onNode, release: onLanguages},
+	{name: "shutdown: abandoned member", run: func(c *trial) { c.shutdownOfCanceledMember("ignore", 2) }, release: onLanguages},
+	{name: "SIGKILL", run: (*trial).killInJob, ci: onLanguages, release: onCelery | onLaravel},
+	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, ci: onLanguages},
+	{name: "crash after a restart", run: (*trial).crashAfterRestart, release: onProcessTokens},
+	{name: "closed connection", run: (*trial).jobsOfClosedConnection, release: onProcessTokens},
+	{name: "part: a job signals itself", run: (*trial).signalInJob, ci: onLanguages, release: onOwnLoops},
 
-	{name: "leader: found and followed", run: (*trial).followLeader, only: runsTransport, client: true},
-	{name: "leader: frozen", run: (*trial).frozenLeader, only: runsTransport, client: true},
-	{name: "leader: slow", run: (*trial).slowLeader, only: isLanguageClient},
-	{name: "leader: nowhere to move", run: (*trial).nowhereToMove, only: isLanguageClient},
-	{name: "leader: single address", run: (*trial).singleAddress, only: isLanguageClient},
+	{name: "restart", run: (*trial).serverRestart, ci: onLanguages | onCelery, release: onOwnLoops},
+	{name: "no leader", run: (*trial).noLeader, ci: onNetworks, release: onCelery | onLaravel},
+	{name: "silent node", run: (*trial).silentNode, ci: onNetworks},
+	{name: "cluster", run: (*trial).rollingRestartAndCrash, ci: onNetworks, release: onCelery},
+	{name: "broken TLS", run: (*trial).brokenTLS, ci: onNetworks},
+	{name: "wrong credentials", run: (*trial).wrongCredentials, ci: onLanguages | onLaravel},
+	{name: "stale node", run: (*trial).staleNode, ci: onNetworks},
+	{name: "wrong server", run: (*trial).wrongServer, ci: onClients},
+	{name: "no key options", run: (*trial).noKeyOptions, ci: onLanguages},
+	{name: "wrong certificate", run: (*trial).wrongCertificate, ci: onClients},
 
-	{name: "repeated enqueue", run: (*trial).repeatedEnqueue},
-	{name: "unknown outcome", run: (*trial).unknownOutcome, only: isLanguageClient},
-	{name: "refused enqueue", run: (*trial).refusedEnqueue},
-	{name: "bulk enqueue", run: (*trial).pipelinedBulk, needs: bulkEnqueue},
-	{name: "enqueue options", run: (*trial).optionsOfEnqueue, only: isLanguageClient},
-	{name: "due time", run: (*trial).dueTime, only: isLanguageClient},
-	{name: "bodies and queue names", run: (*trial).anyBody, basic: true},
-	{name: "other languages", run: (*trial).otherLanguages, only: isLanguage},
+	// Only node has jobs that are quick enough for one of the checks, and Rails shares one search among its adapters.
+	{name: "leader: found and followed", run: (*trial).followLeader, ci: onNetworks, release: onNode | onRails},
+	{name: "leader: frozen", run: (*trial).frozenLeader, ci: onNetworks},
+	{name: "leader: slow", run: (*trial).slowLeader, ci: onClients},
+	{name: "leader: nowhere to move", run: (*trial).nowhereToMove, ci: onClients},
+	{name: "leader: single address", run: (*trial).singleAddress, ci: onClients},
 
-	{name: "limited group", run: (*trial).limitedGroup, basic: true},
-	{name: "bulk order in an outage", run: (*trial).bulkOrderInOutage, only: isLanguageClient},
-	{name: "bulk order in a full queue", run: (*trial).bulkOrderInFullQueue, only: isLanguageClient},
-	{name: "retry in an ordered queue", run: (*trial).retryInOrderedQueue, only: func(s subject) bool {
-		return s.framework && !strings.HasPrefix(s.name, "laravel")
-	}},
-	{name: "group names", run: (*trial).groupNames, only: isLanguage},
-	{name: "group options", run: (*trial).groupOptions, only: isLanguageClient},
-	{name: "job keys", run: (*trial).jobKeys, only: isLanguageClient},
-	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, only: isLanguageClient},
+	{name: "repeated enqueue", run: (*trial).repeatedEnqueue, ci: onClients | onCelery | onRails, release: onFrameworks},
+	{name: "unknown outcome", run: (*trial).unknownOutcome, ci: onClients},
+	{name: "refused enqueue", run: (*trial).refusedEnqueue, ci: onClients | onFrameworks},
+	{name: "bulk enqueue", run: (*trial).pipelinedBulk, needs: bulkEnqueue, ci: onLanguages, release: onFrameworks},
+	{name: "enqueue options", run: (*trial).optionsOfEnqueue, ci: onClients},
+	{name: "due time", run: (*trial).dueTime, ci: onClients},
+	{name: "other languages", run: (*trial).otherLanguages, ci: onLanguages},
 
-	{name: "batch: canceled", run: (*trial).canceledBatch, only: isLanguage},
-	{name: "batch: callback waits", run: (*trial).callbackWaitsForCanceledMember, needs: leaseExtension},
-	{name: "batch: canceled by a member", run: (*trial).batchCanceledByMember, only: isLanguage},
-	{name: "batch: canceled in part", run: (*trial).batchCanceledInPart, only: isLanguageClient},
+	{name: "bulk order in an outage", run: (*trial).bulkOrderInOutage, ci: onClients},
+	{name: "bulk order in a full queue", run: (*trial).bulkOrderInFullQueue, ci: onClients},
+	{name: "retry in an ordered queue", run: (*trial).retryInOrderedQueue, ci: onCelery | onRails | onSymfony},
+	{name: "group names", run: (*trial).groupNames, ci: onLanguages},
+	{name: "group options", run: (*trial).groupOptions, ci: onClients},
+	{name: "job keys", run: (*trial).jobKeys, ci: onClients},
+	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, ci: onClients},
 
-	{name: "prefixed worker", run: (*trial).prefixedWorker, only: runsTransport},
-	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},
+	{name: "batch: canceled", run: (*trial).canceledBatch, ci: onLanguages},
+	{name: "batch: callback waits", run: (*trial).callbackWaitsForCanceledMember, needs: leaseExtension, ci: onAll},
+	{name: "batch: canceled by a member", run: (*trial).batchCanceledByMember, ci: onLanguages},
+	{name: "batch: canceled in part", run: (*trial).batchCanceledInPart, ci: onClients},
+
+	{name: "prefixed worker", run: (*trial).prefixedWorker, ci: onLanguages, release: onFrameworks},
+	{name: "prefixed names", run: (*trial).prefixedNames, ci: onLanguages},
 }, partScenarios(), serverScenarios())
 
 func TestConformance(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		t.Run(s.name, func(t *testing.T) {
+			if s.repeats() {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			var encoder *jobEncoder
 			if s.framework {
 				encoder = newJobEncoder(t, s)
 			}
 			for _, row := range scenarios {
-				if row.only != nil && !row.only(s) {
-					continue
+				if s.in(row.ci) || s.in(row.release) && !s.repeats() {
+					t.Run(row.name, func(t *testing.T) {
+						if !s.in(row.ci) {
+							testmode.NeedFull(t)
+						}
+						row.test(t, s, encoder)
+					})
 				}
-				t.Run(row.name, func(t *testing.T) {
-					if row.isRepetition(s) {
-						testmode.NeedFull(t)
-					}
-					row.test(t, s, encoder)
-				})
 			}
 		})
 	}
-}
-
-// runsTransport reports whether a subject runs the scenarios of outages and TLS. A framework leaves those to its language's
-// client, so one environment is enough.
-func runsTransport(s subject) bool { return !s.repeats() }
-
-// isRepetition reports whether CI runs mostly the same code for this row with another subject.
-func (row scenario) isRepetition(s subject) bool {
-	if row.onlyInCI != "" {
-		return s.name != row.onlyInCI
-	}
-	sameNetworkCode := (row.network && s.sharesWorker) || (row.client && (s.sharesWorker || s.framework))
-	return row.fullOnly || (s.repeats() && !row.basic) || sameNetworkCode || s.name == row.repeatedBy
 }
 
 func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {

@@ -2,8 +2,10 @@
 // runs one table of scenarios against every subject: a language's worker, or a framework on one environment.
 // TestAcrossReleases repeats some tests with the packages, and with the server, of [harness.PreviousRelease].
 // The tests need the build tag e2e.
-// Most scenarios in a second environment, and the network faults that a subject leaves to its language's client or
-// worker, are repetitions: they run only if QSERVER_TEST_FULL is set.
+//
+// Each row of the table names the subjects that run it in CI, and those that run it only if QSERVER_TEST_FULL is set. A framework
+// runs the six basic scenarios, and those for which its adapter has code of its own. CI runs each test with one version of a
+// framework. A full run repeats CI's scenarios with the other versions, and adds MySQL and the newest Ruby.
 //
 // The scenarios "limited group" and "cluster", and some tests of each framework, use [harness.Production] through a
 // follower, as the user app. The first connects by DNS name, and the second by IP address.

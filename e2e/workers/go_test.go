@@ -18,6 +18,7 @@ import (
 func init() {
 	register(subject{
 		name:     "go",
+		kind:     onGo,
 		worker:   func(t *testing.T, o workerOptions) *exec.Cmd { return exec.Command(goApp(t), o.args("work")...) },
 		producer: goProducer,
 	})

@@ -29,6 +29,7 @@ func init() {
 func laravelSubject(env harness.Environment) subject {
 	return subject{
 		name:      "laravel-" + string(env),
+		kind:      onLaravel,
 		framework: true,
 		env:       env,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {

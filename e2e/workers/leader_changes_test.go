@@ -21,15 +21,15 @@ func TestLeaderChanges(t *testing.T) {
 	}
 
 	t.Run("one change for each language", func(t *testing.T) {
-		runLeaderChanges(t, 1, isLanguageClient)
+		runLeaderChanges(t, 1, onClients)
 	})
 	t.Run("ten changes for each worker", func(t *testing.T) {
 		testmode.NeedFull(t)
-		runLeaderChanges(t, 10, runsTransport, commandSubject)
+		runLeaderChanges(t, 10, onAll, commandSubject)
 	})
 }
 
-func runLeaderChanges(t *testing.T, changes int, include func(subject) bool, others ...subject) {
+func runLeaderChanges(t *testing.T, changes int, include subjectSet, others ...subject) {
 	prod := harness.StartProduction(t, "-drain", "0s")
 
 	// The clients start at the leader. The first change is to the last host, where none ends up without a search.
@@ -53,13 +53,16 @@ func runLeaderChanges(t *testing.T, changes int, include func(subject) bool, oth
 
 // startClusterApplications starts a stream of jobs for each included subject, once all have booted.
 func startClusterApplications(
-	t *testing.T, nodes []*harness.Process, include func(subject) bool, others ...subject,
+	t *testing.T, nodes []*harness.Process, include subjectSet, others ...subject,
 ) []*clusterApplication {
 	var applications []*clusterApplication
-	for _, s := range slices.Concat(subjects, others) {
-		if include(s) {
+	for _, s := range subjects {
+		if s.in(include) && !s.repeats() {
 			applications = append(applications, startClusterApplication(newTrial(t, s), nodes))
 		}
+	}
+	for _, s := range others {
+		applications = append(applications, startClusterApplication(newTrial(t, s), nodes))
 	}
 	for _, a := range applications {
 		a.awaitEvent("end", "job 0", 1)

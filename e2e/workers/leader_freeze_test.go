@@ -15,7 +15,7 @@ import (
 func TestLeaderFrozenUnderAllPackages(t *testing.T) {
 	testmode.NeedFull(t)
 	prod := harness.StartProduction(t, "-drain", "0s")
-	applications := startClusterApplications(t, prod.Nodes, isLanguageClient)
+	applications := startClusterApplications(t, prod.Nodes, onClients)
 	awaitLeaderOfAll(applications, 0)
 
 	leader, followers := prod.Leader(), prod.Followers()

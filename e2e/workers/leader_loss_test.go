@@ -16,7 +16,7 @@ import (
 func TestLeaderKilledAndFrozen(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
-		if _, lacks := s.lacks[concurrency]; lacks || !runsTransport(s) {
+		if _, lacks := s.lacks[concurrency]; lacks || s.repeats() {
 			continue
 		}
 		t.Run(s.name, func(t *testing.T) {

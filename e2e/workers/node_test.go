@@ -19,8 +19,8 @@ import (
 func init() {
 	producer := func(t testing.TB, url string) *exec.Cmd { return nodeCommand(t, "node", "producer.mjs", url) }
 	register(subject{
-		name:         "node",
-		sharesWorker: true,
+		name: "node",
+		kind: onNode,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			return nodeCommand(t, "node_modules/.bin/qserver-worker", o.args("jobs.js")...)
 		},
@@ -28,6 +28,7 @@ func init() {
 	})
 	register(subject{
 		name: "node-function",
+		kind: onNodeFunction,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			// A single slot would share no connections.
 			slots := cmp.Or(o.concurrency, 2)

@@ -18,6 +18,7 @@ const phpWorker = "vendor/bin/qserver-worker"
 func init() {
 	register(subject{
 		name: "php",
+		kind: onPHP,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			return phpCommand(t, phpWorker, o.args("handler.php")...)
 		},

@@ -23,6 +23,7 @@ var pythonEnvironments = []harness.Environment{harness.Stable, harness.Newest}
 func init() {
 	register(subject{
 		name: "python",
+		kind: onPython,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			return pythonCommand(t, harness.Stable, "", append([]string{"site/bin/qserver-worker"}, o.args("handler.py")...)...)
 		},
@@ -31,6 +32,7 @@ func init() {
 	for _, env := range pythonEnvironments {
 		register(subject{
 			name:      "celery-" + string(env),
+			kind:      onCelery,
 			framework: true,
 			env:       env,
 			worker:    func(t *testing.T, o workerOptions) *exec.Cmd { return celeryWorker(t, env, o) },

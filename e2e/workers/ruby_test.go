@@ -17,6 +17,7 @@ var railsEnvironments = []harness.Environment{harness.Stable, harness.Newest}
 func init() {
 	register(subject{
 		name: "ruby",
+		kind: onRuby,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			if o.shutdownTimeout != 0 {
 				args := []string{"embedded.rb", strconv.Itoa(cmp.Or(o.lease, 30)), strconv.Itoa(o.shutdownTimeout)}
@@ -30,10 +31,10 @@ func init() {
 	})
 	for _, env := range railsEnvironments {
 		register(subject{
-			name:         "rails-" + string(env),
-			framework:    true,
-			env:          env,
-			sharesWorker: true,
+			name:      "rails-" + string(env),
+			kind:      onRails,
+			framework: true,
+			env:       env,
 			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 				args := append([]string{"exec", "qserver-worker"}, o.args("config/environment.rb")...)
 				return withLazyLoading(railsCommand(t, env, "", "bundle", args...))

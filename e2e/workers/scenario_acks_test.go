@@ -183,11 +183,9 @@ func (c *trial) ackInEmptyQueue() {
 	c.wantAcked("jobs", job)
 }
 
-// hurriesAcks reports whether a subject's acks time out after a third of the lease, on the connection of its gets.
-func hurriesAcks(s subject) bool { return s.name == "go" || s.name == "node" }
-
 // hurriedAck gives the ack less time than the URL's timeout. No get may travel with it: on a slow server, the worker
-// would abandon both, and the next job would use an attempt without running.
+// would abandon both, and the next job would use an attempt without running. It is for the workers whose acks time out after
+// a third of the lease, on the connection of their gets.
 func (c *trial) hurriedAck() {
 	c.serve()
 	var together atomic.Bool

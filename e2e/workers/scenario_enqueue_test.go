@@ -219,7 +219,7 @@ func (c *trial) otherLanguages() {
 	c.serve()
 	var jobs []string
 	for _, s := range subjects {
-		if isLanguageClient(s) {
+		if s.in(onClients) {
 			job := s.name + strings.Repeat(everyByte(), 100)
 			c.enqueue(c.produceAs(s, patientURL(c.server.Addr)), "jobs", enqueueOptions{}, job)
 			jobs = append(jobs, job)

@@ -39,7 +39,7 @@ func (c *trial) take() (d delivery) {
 
 // limitedGroup gives a group with a limit of 1 a failing job, a long one and a backlog.
 func (c *trial) limitedGroup() {
-	if runsTransport(c.subject) {
+	if !c.subject.repeats() {
 		c.serveProduction()
 	} else {
 		c.serve()

@@ -170,8 +170,7 @@ func (c *trial) followLeader() {
 		}
 
 		// The search belongs to the language's package. Other subjects' jobs can be too slow to show that calls go on.
-		hasQuickJobs := isLanguageClient(c.subject) && c.subject.name != commandSubject.name
-		if hasQuickJobs && f.stopped.Load() > 0 && f.flowed.Load() == 0 {
+		if c.subject.in(onClients) && f.stopped.Load() > 0 && f.flowed.Load() == 0 {
 			c.Errorf("the %s's calls waited for its probe of a silent host", f.program)
 		}
 	}
@@ -214,7 +213,7 @@ func (c *trial) frozenLeader() {
 // slowLeader delays the replies of a leader that stays in office. The programs must ask about it, sparingly, and wait.
 func (c *trial) slowLeader() {
 	slots := 1
-	if sendsProcessToken(c.subject) {
+	if c.subject.in(onProcessTokens) {
 		slots = 3 // they share their questions
 	}
 	p := c.startBusyPair(slots, slices.Clone, leads, follows, follows)

@@ -25,37 +25,36 @@ type serverPair struct {
 	subject       subject // whose producer can resolve the hosts
 }
 
-// serverScenarios has producers meet each fault of their first server, under each way of naming two. A framework leaves
-// name resolution to its language's client.
+// serverScenarios has producers meet each fault of their first server, under each way of naming two.
 func serverScenarios() (rows []scenario) {
 	for _, naming := range []struct {
-		name string
-		pair func(*trial) serverPair
-		only func(subject) bool
-	}{{"host list", (*trial).hostList, runsProducer}, {"one name", (*trial).oneName, isLanguageClient}} {
-		add := func(name string, only func(subject) bool, run func(*trial, serverPair)) {
-			rows = append(rows, scenario{name: name + ", " + naming.name, only: only, run: func(c *trial) {
+		name       string
+		pair       func(*trial) serverPair
+		frameworks subjectSet // Celery has its own time limits for a call, but leaves name resolution to the client
+	}{{"host list", (*trial).hostList, onCelery}, {"one name", (*trial).oneName, 0}} {
+		add := func(name string, release subjectSet, run func(*trial, serverPair)) {
+			rows = append(rows, scenario{name: name + ", " + naming.name, ci: onClients, release: release, run: func(c *trial) {
 				c.serve()
 				run(c, naming.pair(c))
 			}})
 		}
-		add("first server refuses", isLanguageClient, func(c *trial, s serverPair) {
+		add("first server refuses", 0, func(c *trial, s serverPair) {
 			c.newProducer(s, func(l *net.TCPListener) { l.Close() })
 		})
-		add("first server is off", naming.only, func(c *trial, s serverPair) {
+		add("first server is off", naming.frameworks, func(c *trial, s serverPair) {
 			c.newProducer(s, func(l *net.TCPListener) { powerOff(c, l) })
 		})
-		add("first server is frozen", isLanguageClient, func(c *trial, s serverPair) {
+		add("first server is frozen", 0, func(c *trial, s serverPair) {
 			c.newProducer(s, func(*net.TCPListener) {}) // only the kernel accepts connections
 		})
-		add("first server has no leader yet", isLanguageClient, func(c *trial, s serverPair) {
+		add("first server has no leader yet", 0, func(c *trial, s serverPair) {
 			node := c.leaderless()
 			c.newProducer(s, func(l *net.TCPListener) { c.proxyOn(l, nil).redirect(node) })
 		})
-		add("first server restarts and freezes", naming.only, (*trial).longLivedProducer)
-		add("slow servers", isLanguageClient, (*trial).slowServer)
+		add("first server restarts and freezes", naming.frameworks, (*trial).longLivedProducer)
+		add("slow servers", 0, (*trial).slowServer)
 	}
-	return append(rows, scenario{name: "first server is the only one and restarts", run: (*trial).onlyServerRestarts, only: isLanguageClient})
+	return append(rows, scenario{name: "first server is the only one and restarts", run: (*trial).onlyServerRestarts, ci: onClients})
 }
 
 func (c *trial) hostList() serverPair {

@@ -12,13 +12,10 @@ import (
 
 // subject is a worker or framework under test. The package comment specifies its programs.
 type subject struct {
-	name      string // such as "php" or "laravel-stable"
+	name      string     // such as "php" or "laravel-stable"
+	kind      subjectSet // one bit, or none if the subject is not registered
 	framework bool
 	env       harness.Environment // of a framework
-
-	// sharesWorker is set if the subject only gives its language's worker another way to run a job. Its scenarios of
-	// network faults are then repetitions.
-	sharesWorker bool
 
 	// These return a command that is not yet started, or skip the test if a tool is missing. They are called
 	// concurrently. The process must be the program itself: a wrapper has to exec it. A nil Env means harness.Environ.
@@ -30,6 +27,37 @@ type subject struct {
 
 // repeats reports whether the subject is another version of a framework. The main version is the one in Debian stable.
 func (s subject) repeats() bool { return s.framework && s.env.Repeats(harness.Stable) }
+
+// subjectSet selects subjects. All versions of a framework have the same bit.
+type subjectSet uint
+
+const (
+	onGo subjectSet = 1 << iota
+	onNode
+	onNodeFunction
+	onPHP
+	onPython
+	onRuby
+	onCelery
+	onLaravel
+	onRails
+	onSymfony
+
+	onLanguages  = onGo | onNode | onNodeFunction | onPHP | onPython | onRuby
+	onFrameworks = onCelery | onLaravel | onRails | onSymfony
+	onAll        = onLanguages | onFrameworks
+
+	// Node's two subjects share their client, and the worker's network code. node-function has more connections to lose.
+	onClients  = onLanguages &^ onNodeFunction
+	onNetworks = onLanguages &^ onNode
+
+	// onOwnLoops are the frameworks whose own worker takes the jobs. Rails runs in a subclass of Ruby's.
+	onOwnLoops = onFrameworks &^ onRails
+	// onProcessTokens are the workers that reserve all their concurrent jobs in one process.
+	onProcessTokens = onLanguages &^ onPHP
+)
+
+func (s subject) in(set subjectSet) bool { return s.kind&set != 0 }
 
 var subjects []subject
 

@@ -26,6 +26,7 @@ func init() {
 	for _, env := range []harness.Environment{harness.Stable, harness.Newest} {
 		register(subject{
 			name:      "symfony-" + string(env),
+			kind:      onSymfony,
 			framework: true,
 			env:       env,
 			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
