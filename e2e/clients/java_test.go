@@ -20,6 +20,7 @@ const spymemcached = "/usr/share/java/spymemcached.jar"
 // TestJavaClients runs testContract with spymemcached. It keeps its connection after a wait that timed out, and drops what comes
 // late: it takes messages with a lease.
 func TestJavaClients(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	program := harness.Binary(t)
 	java := compileJava(t, "testdata/Driver.java")

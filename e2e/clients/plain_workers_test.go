@@ -75,7 +75,6 @@ func plainWorkers(t testing.TB) []plainWorker {
 		return []string{harness.Need(t, module+" for Perl", "-e", "use "+module, "perl"), "testdata/plain/worker.pl", module}
 	}
 	ruby := []string{harness.Need(t, "Dalli (ruby-dalli on Debian)", "-e", `require "dalli"`, "ruby"), "testdata/plain/worker.rb"}
-	java := append(compileJava(t, "testdata/plain/Worker.java"), "Worker")
 
 	goWorker := filepath.Join(t.TempDir(), "worker")
 	if err := harness.RunIn(".", []string{"go", "build", "-buildvcs=false", "-o", goWorker, "./testdata/plain/go"}); err != nil {
@@ -90,7 +89,10 @@ func plainWorkers(t testing.TB) []plainWorker {
 		{name: "node memcached", command: node("memcached"), access: withTunnel},
 		{name: "memjs", command: node("memjs")},
 		{name: "Dalli", command: ruby, access: withTLS, exact: true},
-		{name: "spymemcached", command: java},
+	}
+	if testmode.Full() {
+		java := append(compileJava(t, "testdata/plain/Worker.java"), "Worker")
+		threaded = append(threaded, plainWorker{name: "spymemcached", command: java})
 	}
 	workers := slices.Concat([]plainWorker{
 		{name: "PHP Memcached", command: php("Memcached"), exact: true},

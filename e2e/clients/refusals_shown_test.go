@@ -122,6 +122,7 @@ func refusedLibraries() []refusedLibrary {
 		return script(loads(module, "perl", "-e", "use "+module), "testdata/refused.pl", module)
 	}
 	java := func(t *testing.T) []string {
+		testmode.NeedFull(t)
 		testmode.NeedProgram(t, "javac")
 		if _, err := os.Stat(spymemcached); err != nil {
 			testmode.NotInstalled(t, "spymemcached (libspymemcached-java on Debian)")

@@ -80,34 +80,29 @@ func laravelPHP(t testing.TB, env harness.Environment, args ...string) *exec.Cmd
 	}), args...)
 }
 
-// The cases of TestLaravel. Those in laravelByVersion reach code that the driver runs only on an old Laravel.
-var (
-	laravelByVersion = []string{
-		"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
-		"listing", "unknown counts", "follow-ups", "interrupted steps", "cancellation",
-	}
-	laravelCases = append([]string{
-		"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job", "idle worker",
-		"pauses during a long poll", "failover", "signals", "commands", "group limits", "delete in a group", "totals", "horizon",
-		"horizon balance", "horizon in an outage", "horizon records", "hash tags", "wrong port", "refused release after delete",
-		"releases at max_deliveries", "moving over", "store outage", "give-backs", "passing over", "cancellation and timeouts",
-		"cancellation in an outage", "middleware after an outage", "transaction left open",
-	}, laravelByVersion...)
-)
+// laravelCases are the cases of TestLaravel.
+var laravelCases = []string{
+	"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job", "idle worker",
+	"pauses during a long poll", "failover", "signals", "commands", "group limits", "delete in a group", "totals", "horizon",
+	"horizon balance", "horizon in an outage", "horizon records", "hash tags", "wrong port", "refused release after delete",
+	"releases at max_deliveries", "moving over", "store outage", "give-backs", "passing over", "cancellation and timeouts",
+	"cancellation in an outage", "middleware after an outage", "transaction left open",
+	"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
+	"listing", "unknown counts", "follow-ups", "interrupted steps", "cancellation",
+}
 
-// TestLaravel runs the driver's own tests. CI runs all on the newest Laravel, and on the oldest those that differ there.
+// TestLaravel runs the driver's own tests. CI runs them on the newest Laravel.
 func TestLaravel(t *testing.T) {
 	t.Parallel()
 	for _, env := range laravelEnvironments {
 		for _, name := range laravelCases {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				isDistinct := slices.Contains(laravelByVersion, name) || slices.Contains(laravelInProduction[env], name)
-				if env.Repeats(harness.Newest) && !isDistinct {
+				if env.Repeats(harness.Newest) {
 					testmode.NeedFull(t)
 				}
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
-				s, url := startLaravelServer(t, env, name)
+				s, url := startLaravelServer(t, name)
 				database := filepath.Join(dir, "database")
 				if err := os.WriteFile(database, nil, 0o600); err != nil {
 					t.Fatal(err)
@@ -128,18 +123,15 @@ func TestLaravel(t *testing.T) {
 }
 
 // laravelInProduction lists the cases of TestLaravel that use the production set-up. They count, clear and retry jobs.
-var laravelInProduction = map[harness.Environment][]string{
-	harness.Stable: {"commands", "failed job store"},
-	harness.Newest: {"totals"},
-}
+var laravelInProduction = []string{"commands", "failed job store", "totals"}
 
 // laravelRights has the permissions of the cases of TestLaravel whose user has only some.
 var laravelRights = map[string]string{"unknown counts": "put,take=* count=counted.*", "unique jobs of a producer": "put=default"}
 
 // startLaravelServer starts the server for a case of TestLaravel.
-func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *harness.Process, url string) {
+func startLaravelServer(t *testing.T, name string) (s *harness.Process, url string) {
 	t.Helper()
-	if slices.Contains(laravelInProduction[env], name) {
+	if slices.Contains(laravelInProduction, name) {
 		s = harness.StartProduction(t).Follower()
 		return s, clientURL(t, s)
 	}

@@ -135,6 +135,7 @@ func TestOutboxOnPostgres(t *testing.T) {
 }
 
 func TestOutboxOnMySQL(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	ca, stranger := harness.NewAuthority(t, t.TempDir(), "ca"), harness.NewAuthority(t, t.TempDir(), "stranger")
 	db, mysql, socket := startOutboxMySQL(t, ca)

@@ -126,8 +126,7 @@ func TestPython(t *testing.T) {
 			for _, suite := range suites {
 				t.Run(string(env)+"/"+suite, func(t *testing.T) {
 					repeatsStable := env.Repeats(harness.Stable) && runsOnStable(name, suite)
-					isBasic := slices.Contains(basicPythonSuites, suite)
-					if (repeatsStable && !isBasic) || slices.Contains(rarePools, suite) {
+					if repeatsStable || slices.Contains(rarePools, suite) {
 						testmode.NeedFull(t)
 					}
 					t.Parallel()
@@ -139,9 +138,6 @@ func TestPython(t *testing.T) {
 		}
 	}
 }
-
-// basicPythonSuites are those that CI runs with every version of Python and Celery.
-var basicPythonSuites = []string{"client", "celery"}
 
 // runsOnStable reports whether the stable environment runs a suite of a module.
 func runsOnStable(module, suite string) bool {

@@ -176,6 +176,7 @@ func TestRelayWithPostgres(t *testing.T) {
 }
 
 func TestRelayWithMySQL(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	db, _, socket := startOutboxMySQL(t, harness.NewAuthority(t, t.TempDir(), "ca"))
 	s := harness.StartProgram(t, harness.Binary(t))

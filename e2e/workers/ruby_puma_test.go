@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestPumaPlugin covers Puma 6 in the stable environment, and the renamed events of later versions in the newest.
@@ -21,25 +22,29 @@ func TestPumaPlugin(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name            string
-		env             harness.Environment
 		command, config string
 		run             func(*pumaSite)
 	}{
-		{"hot restart and SIGTERM", harness.Newest, "bin/rails server", "workers 0",
+		{"hot restart and SIGTERM", "bin/rails server", "workers 0",
 			func(s *pumaSite) { s.restartAndStop(syscall.SIGUSR2, syscall.SIGTERM) }},
-		{"phased restart and Ctrl-C", harness.Stable, "bundle exec puma", "workers 1; preload_app! false",
+		{"phased restart and Ctrl-C", "bundle exec puma", "workers 1; preload_app! false",
 			func(s *pumaSite) { s.restartAndStop(syscall.SIGUSR1, syscall.SIGINT) }},
-		{"failures", harness.Newest, "bundle exec puma", "workers 1; preload_app!", (*pumaSite).failures},
+		{"failures", "bundle exec puma", "workers 1; preload_app!", (*pumaSite).failures},
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel()
-			s := &pumaSite{trial: newTrial(t, subject{}), address: harness.FreeAddress(t)}
-			s.serve()
-			argv := strings.Fields(tt.command)
-			s.cmd = withLazyLoading(railsCommand(t, tt.env, patientURL(s.server.Addr), argv[0], argv[1:]...))
-			s.install(tt.config)
-			tt.run(s)
-		})
+		for _, env := range railsEnvironments {
+			t.Run(string(env)+"/"+tt.name, func(t *testing.T) {
+				if env.Repeats(harness.Stable) {
+					testmode.NeedFull(t)
+				}
+				t.Parallel()
+				s := &pumaSite{trial: newTrial(t, subject{}), address: harness.FreeAddress(t)}
+				s.serve()
+				argv := strings.Fields(tt.command)
+				s.cmd = withLazyLoading(railsCommand(t, env, patientURL(s.server.Addr), argv[0], argv[1:]...))
+				s.install(tt.config)
+				tt.run(s)
+			})
+		}
 	}
 }
 

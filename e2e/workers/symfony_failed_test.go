@@ -319,12 +319,12 @@ func TestSymfonyFailedMessages(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				if repeatsSymfony(env) {
+				if env.Repeats(harness.Newest) {
 					testmode.NeedFull(t)
 				}
 				t.Parallel()
 				c := newTrial(t, subject{})
-				if env == harness.Stable && name == symfonyInProduction {
+				if name == symfonyInProduction {
 					c.serveProduction()
 				} else {
 					c.serve()

@@ -365,7 +365,7 @@ func TestSymfony(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				if repeatsSymfony(env) {
+				if env.Repeats(harness.Newest) {
 					testmode.NeedFull(t)
 				}
 				t.Parallel()
@@ -375,9 +375,4 @@ func TestSymfony(t *testing.T) {
 			})
 		}
 	}
-}
-
-// repeatsSymfony reports whether CI runs both an older and a newer Symfony than that of env.
-func repeatsSymfony(env harness.Environment) bool {
-	return env.Repeats(harness.Stable) && env.Repeats(harness.Experimental)
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -27,11 +26,9 @@ func servicesProgram(t testing.TB, name string) string {
 	return filepath.Join(runtime, "bin", name)
 }
 
-// basicRubyTests are the files of the gem's tests that CI runs with every version of Ruby.
-var basicRubyTests = []string{"client", "url", "worker"}
-
 // TestNewestRuby runs the gem's own tests. It borrows Debian's pure-Ruby gems, which are not enough to boot Rails.
 func TestNewestRuby(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	ruby := needRuntime(t, "ruby-4", "ruby")
 	harness.Stable.Argv(t, "ruby") // skips the test if the environment is missing
@@ -51,9 +48,6 @@ func TestNewestRuby(t *testing.T) {
 		}
 		name := strings.TrimSuffix(filepath.Base(file), "_test.rb")
 		t.Run(name, func(t *testing.T) {
-			if !slices.Contains(basicRubyTests, name) {
-				testmode.NeedFull(t)
-			}
 			t.Parallel()
 			cmd := exec.Command(ruby, file) // from the gem's directory, the path is the same
 			if strings.Contains(string(source), `require "minitest/mock"`) {
