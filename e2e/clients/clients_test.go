@@ -27,7 +27,7 @@ func TestClients(t *testing.T) {
 	program := harness.Binary(t)
 	t.Run("PHP blog", func(t *testing.T) {
 		t.Parallel() // most of the others wait for leases and delays
-		php := needPHP(t)
+		php := harness.NeedPHP(t)
 		testBlog(t, harness.StartProgram(t, program), php)
 	})
 	cases := slices.Concat(phpClients(), perlClients(), pythonClients())
@@ -70,11 +70,6 @@ func testBlog(t *testing.T, s *harness.Process, php string) {
 	if got := output(t, php, "testdata/blog_work.php", s.Port(), "10"); got != "0\n" {
 		t.Errorf("work on an empty queue: got %q, want 0", got)
 	}
-}
-
-func needPHP(t testing.TB) string {
-	t.Helper()
-	return harness.Need(t, "PHP Memcached (php-cli and php-memcached on Debian)", "-r", `exit(class_exists("Memcached") ? 0 : 1);`, "php")
 }
 
 // output runs a client to its end and returns its standard output.

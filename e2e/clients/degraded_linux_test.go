@@ -18,7 +18,7 @@ import (
 // TestReadmeLoopThroughDegradedCluster works through a follower while DNS is down and the other follower is frozen.
 func TestReadmeLoopThroughDegradedCluster(t *testing.T) {
 	t.Parallel()
-	needPHP(t)
+	harness.NeedPHP(t)
 	wrapper, stopDNS := privateDNS(t, "nodes.test")
 	c := harness.NewCluster(t, 3)
 	for i, peer := range c.Peers {

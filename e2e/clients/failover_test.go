@@ -111,7 +111,7 @@ try:
     client.set("jobs", "refused")
 except OSError:
     print("failed")`
-	python := needPython(t, "pymemcache")
+	python := harness.NeedPython(t, "pymemcache")
 	admin := harness.FreeAddress(t)
 	harness.StartNode(t, "-sid", "1", "-admin", admin)
 	slave := harness.StartNode(t, "-sid", "2", "-mhost", "127.0.0.1", "-mport", harness.PortOf(admin))

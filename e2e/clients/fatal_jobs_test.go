@@ -43,7 +43,7 @@ func TestLoopsSurviveFatalJobs(t *testing.T) {
 			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 			good := goodJobs(20)
 			enqueueAll(t, s, "mail", 0, append([]string{"fatal"}, good...)...)
-			if _, crashes := supervise(t, s, loopCommand(t, s.Port(), tt.page, tt.marker, tt.changes...), good); crashes == 0 {
+			if _, crashes := supervise(t, s, harness.ExampleCommand(t, s.Port(), tt.page, tt.marker, tt.changes...), good); crashes == 0 {
 				t.Error("the worker never crashed")
 			}
 			wantKept(t, s, "fatal", 1)
@@ -67,7 +67,7 @@ func runReadmeLoopAmongBadJobs(t *testing.T, s *harness.Process) {
 		}
 		enqueueAll(t, s, "mail", phpJSONFlags, bodies...)
 	}
-	command := loopCommand(t, s.Port(), "README.md", "new Memcached(", "str_contains", phpFatal+"str_contains")
+	command := harness.ExampleCommand(t, s.Port(), "README.md", "new Memcached(", "str_contains", phpFatal+"str_contains")
 	done, crashes := supervise(t, s, command, good)
 	t.Logf("%d runs of good jobs, %d crashes", len(done), crashes)
 	if len(done) != len(good) || crashes < 10 {

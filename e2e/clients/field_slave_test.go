@@ -50,7 +50,7 @@ func TestMasterAndSlaveInOnePool(t *testing.T) {
 		})
 	}
 	t.Run("PHP", func(t *testing.T) {
-		w := startAsker(t, needPHP(t), "testdata/hashing.php", master.Port(), slave.Port())
+		w := startAsker(t, harness.NeedPHP(t), "testdata/hashing.php", master.Port(), slave.Port())
 		masterDies(t, func(queue string) string { return w.ask("set %s x", queue) })
 	})
 	t.Run("twemproxy that ejects", func(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 // TestPHPBuffersWrites shows that enqueues which PHP collects, and sends without reading the answers, all arrive in order.
 func TestPHPBuffersWrites(t *testing.T) {
 	t.Parallel()
-	php, n := needPHP(t), harness.StartNode(t)
+	php, n := harness.NeedPHP(t), harness.StartNode(t)
 	const jobs = 10_000
 	if got := output(t, php, "testdata/buffered.php", n.Port(), fmt.Sprint(jobs)); got != "job 0\n" {
 		t.Errorf("got %q, want the first job", got)

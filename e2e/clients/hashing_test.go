@@ -78,15 +78,15 @@ func TestHashing(t *testing.T) {
 	t.Parallel()
 	t.Run("PHP Memcached", func(t *testing.T) {
 		t.Parallel()
-		testHashing(t, needPHP(t), "testdata/hashing.php")
+		testHashing(t, harness.NeedPHP(t), "testdata/hashing.php")
 	})
 	t.Run("pymemcache HashClient", func(t *testing.T) {
 		t.Parallel()
-		testHashing(t, needPython(t, "pymemcache"), "testdata/hashing.py", "stay")
+		testHashing(t, harness.NeedPython(t, "pymemcache"), "testdata/hashing.py", "stay")
 	})
 	t.Run("pymemcache HashClient with its failover", func(t *testing.T) {
 		t.Parallel()
-		testFailover(t, needPython(t, "pymemcache"))
+		testFailover(t, harness.NeedPython(t, "pymemcache"))
 	})
 }
 

@@ -4,7 +4,6 @@ package clients
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -13,9 +12,6 @@ import (
 	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testmode"
 )
-
-// spymemcached is the library's place on Debian.
-const spymemcached = "/usr/share/java/spymemcached.jar"
 
 // TestJavaClients runs testContract with spymemcached. It keeps its connection after a wait that timed out, and drops what comes
 // late: it takes messages with a lease.
@@ -43,10 +39,7 @@ func TestJavaClients(t *testing.T) {
 // compileJava compiles a program that uses spymemcached. It returns the command that runs it, up to the name of its class.
 func compileJava(t testing.TB, source string) []string {
 	t.Helper()
-	testmode.NeedProgram(t, "javac")
-	if _, err := os.Stat(spymemcached); err != nil {
-		testmode.NotInstalled(t, "spymemcached (libspymemcached-java on Debian)")
-	}
+	spymemcached := harness.NeedSpymemcached(t)
 
 	classes := t.TempDir()
 	if out, err := harness.BoundedCommand(t, "javac", "-cp", spymemcached, "-d", classes, source).CombinedOutput(); err != nil {

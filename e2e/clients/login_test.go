@@ -48,7 +48,7 @@ func TestLoginClients(t *testing.T) {
 		address string
 		rest    []string // behind user and password
 	}{
-		{"PHP Unix socket", func(t *testing.T) []string { return []string{needPHP(t), "testdata/login.php"} }, socket, nil},
+		{"PHP Unix socket", func(t *testing.T) []string { return []string{harness.NeedPHP(t), "testdata/login.php"} }, socket, nil},
 		{"pylibmc SASL", func(t *testing.T) []string { return needLoginPython(t, "pylibmc") }, s.Port(), nil},
 		{"pymemcache", func(t *testing.T) []string { return needLoginPython(t, "pymemcache") }, s.Port(), nil},
 		{"pymemcache Unix socket", func(t *testing.T) []string { return needLoginPython(t, "pymemcache") }, socket, nil},
@@ -56,7 +56,7 @@ func TestLoginClients(t *testing.T) {
 		{"Dalli SASL", func(t *testing.T) []string {
 			return []string{harness.Need(t, "Dalli (ruby-dalli on Debian)", "-e", `require "dalli"`, "ruby"), "testdata/login.rb"}
 		}, s.Port(), nil},
-		{"memjs SASL", func(t *testing.T) []string { return append(needNode(t, "memjs"), "testdata/login.js") }, s.Port(), nil},
+		{"memjs SASL", func(t *testing.T) []string { return append(harness.NeedNode(t, "memjs"), "testdata/login.js") }, s.Port(), nil},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -70,7 +70,7 @@ func TestLoginClients(t *testing.T) {
 	}
 	t.Run("PHP SASL after init -plain-memcached", func(t *testing.T) {
 		t.Parallel()
-		php := needSASL(t, needPHP(t))
+		php := harness.NeedSASL(t, harness.NeedPHP(t))
 		prod := harness.NewProduction(t, "-plain-memcached")
 		prod.Start()
 
@@ -159,7 +159,7 @@ server, user, password = os.environ["ADDRESS"], "shop", os.environ["PASSWORD"]
 `
 
 func pythonWith(library string) func(*testing.T) []string {
-	return func(t *testing.T) []string { return []string{needPython(t, library), "-c"} }
+	return func(t *testing.T) []string { return []string{harness.NeedPython(t, library), "-c"} }
 }
 
 var loginRecipes = []loginRecipe{
@@ -207,7 +207,7 @@ $stdin.gets
 	},
 	{
 		name: "PHP Memcached", marker: "PHP Memcached",
-		command: func(t *testing.T) []string { return []string{needSASL(t, needPHP(t)), "-r"} },
+		command: func(t *testing.T) []string { return []string{harness.NeedSASL(t, harness.NeedPHP(t)), "-r"} },
 		program: `[$client, $user, $password] = [new Memcached(), "shop", getenv("PASSWORD")];
 $client->RECIPE;
 $client->addServer(...explode(":", getenv("ADDRESS")));
@@ -218,7 +218,7 @@ for ($n = $confirmed = 0; $confirmed < 3; $n++) $confirmed += $put("after$n");`,
 	},
 	{
 		name: "memjs", marker: "memjs",
-		command: func(t *testing.T) []string { return append(needNode(t, "memjs"), "-e") },
+		command: func(t *testing.T) []string { return append(harness.NeedNode(t, "memjs"), "-e") },
 		program: `const [memjs, server, username, password] = [require("memjs"), process.env.ADDRESS, "shop", process.env.PASSWORD];
 const client = RECIPE;
 const print = console.log;
@@ -373,18 +373,6 @@ func wantOnlyJobs(t *testing.T, s *harness.Process, confirmed []string) {
 	}
 }
 
-// needSASL skips the test where libsasl2 has no PLAIN: without its plug-in clients can't log in.
-func needSASL(t testing.TB, program string) string {
-	t.Helper()
-	for _, pattern := range []string{"/usr/lib/*/sasl2/libplain.so", "/usr/lib/sasl2/libplain.so", "/usr/lib64/sasl2/libplain.so"} {
-		if found, _ := filepath.Glob(pattern); len(found) > 0 {
-			return program
-		}
-	}
-	testmode.NotInstalled(t, "libsasl2 with PLAIN (libsasl2-modules on Debian)")
-	return ""
-}
-
 func needLoginPython(t *testing.T, library string) []string {
 	t.Helper()
 	check := "import " + library
@@ -393,7 +381,7 @@ func needLoginPython(t *testing.T, library string) []string {
 	}
 	python := harness.Need(t, library+" (python3-"+library+" on Debian)", "-c", check, "python3", "/usr/bin/python3")
 	if library == "pylibmc" {
-		needSASL(t, python)
+		harness.NeedSASL(t, python)
 	}
 	return []string{python, "testdata/login.py", library}
 }

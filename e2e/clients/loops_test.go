@@ -6,8 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -121,7 +119,7 @@ func TestLoopsSurviveUndecodableJobs(t *testing.T) {
 			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 			enqueueAll(t, s, "mail", tt.flags, tt.body)
 			for range tt.failedRuns {
-				wantLoudFailure(t, "Uncaught Exception", loopCommand(t, s.Port(), tt.page, tt.marker))
+				wantLoudFailure(t, "Uncaught Exception", harness.ExampleCommand(t, s.Port(), tt.page, tt.marker))
 			}
 			if done := runLoop(t, s, tt.page, tt.marker); len(done) != tt.failedRuns+1 {
 				t.Errorf("completed %q, want one job for each of %d runs", done, tt.failedRuns+1)
@@ -148,13 +146,13 @@ func TestLoopsSurviveOrReportClosedConnection(t *testing.T) {
 			c.Close()
 		}
 	}()
-	wantLoudFailure(t, "no response to set", loopCommand(t, harness.PortOf(l.Addr().String()), "docs/other-clients.md", "memjs", "15_000", "1000"))
+	wantLoudFailure(t, "no response to set", harness.ExampleCommand(t, harness.PortOf(l.Addr().String()), "docs/other-clients.md", "memjs", "15_000", "1000"))
 }
 
 // runLoop runs the page's first example that contains marker, after these changes. It returns the completed jobs, sorted.
 func runLoop(t *testing.T, s *harness.Process, page, marker string, changes ...string) (done []string) {
 	t.Helper()
-	return completedJobs(output(t, loopCommand(t, s.Port(), page, marker, changes...)...))
+	return completedJobs(output(t, harness.ExampleCommand(t, s.Port(), page, marker, changes...)...))
 }
 
 // completedJobs returns the jobs in an example's output, sorted.
@@ -171,39 +169,6 @@ func wantLoudFailure(t *testing.T, text string, command []string) {
 	if err == nil || !strings.Contains(string(out), text) {
 		t.Fatalf("got the error %v, want a failure with %q in\n%s", err, text, out)
 	}
-}
-
-// loopCommand returns the command that runs runLoop's example against a port.
-func loopCommand(t *testing.T, port, page, marker string, changes ...string) []string {
-	t.Helper()
-	blocks := harness.CodeBlocks(t, "../../"+page)
-	b := blocks[blockIndex(t, blocks, marker)]
-	file := filepath.Join(t.TempDir(), "example."+b.Language)
-	if err := os.WriteFile(file, []byte(rewrite(t, b.Text, append(changes, "11211", port)...)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return append(exampleCommand(t, b), file)
-}
-
-// blockIndex returns the index of the first block that contains text.
-func blockIndex(t *testing.T, blocks []harness.CodeBlock, text string) int {
-	t.Helper()
-	i := slices.IndexFunc(blocks, func(b harness.CodeBlock) bool { return strings.Contains(b.Text, text) })
-	if i < 0 {
-		t.Fatalf("no example contains %q", text)
-	}
-	return i
-}
-
-// rewrite applies pairs of old and new text to an example. Each must apply, so that an edit of the manual cannot disable a test.
-func rewrite(t *testing.T, example string, pairs ...string) string {
-	t.Helper()
-	for pair := range slices.Chunk(pairs, 2) {
-		if !strings.Contains(example, pair[0]) {
-			t.Fatalf("%q is not in the example\n%s", pair[0], example)
-		}
-	}
-	return strings.NewReplacer(pairs...).Replace(example)
 }
 
 // enqueueAll enqueues the bodies in one pipeline.

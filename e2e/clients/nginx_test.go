@@ -10,15 +10,13 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-const memcModule = "/usr/lib/nginx/modules/ngx_http_memc_module.so"
-
 // TestNginx runs nginx with the configuration of docs/nginx.md, and then the page's examples.
 func TestNginx(t *testing.T) {
 	t.Parallel()
 	const page = "../../docs/nginx.md"
 	s := harness.StartProgram(t, harness.Binary(t))
-	address := harness.StartNginx(t, s, page, memcModule)
-	runExamples(t, s, page, "8080", harness.PortOf(address))
+	address := harness.StartNginx(t, s, page, harness.MemcModule)
+	harness.RunExamples(t, s, page, "8080", harness.PortOf(address))
 	wantCounts(t, s, "mail", counts{ready: 1})
 	if got, want := s.Talk(t, "get mail\r\ndelete mail\r\nquit\r\n"), "VALUE mail 0 3\r\njob\r\nEND\r\nDELETED\r\n"; got != want {
 		t.Errorf("got %q, want %q", got, want)
@@ -39,7 +37,7 @@ func TestNginx(t *testing.T) {
 	wantCounts(t, s, "mail", counts{ready: 2})
 
 	for _, refusing := range startRefusingServers(t) {
-		port := harness.PortOf(harness.StartNginx(t, refusing, page, memcModule))
-		wantLoudFailure(t, "502", []string{"sh", "-c", rewrite(t, shellLine(t, "docs/nginx.md", "curl"), "8080", port)})
+		port := harness.PortOf(harness.StartNginx(t, refusing, page, harness.MemcModule))
+		wantLoudFailure(t, "502", []string{"sh", "-c", harness.Rewrite(t, shellLine(t, "docs/nginx.md", "curl"), "8080", port)})
 	}
 }

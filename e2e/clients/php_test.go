@@ -4,6 +4,8 @@ package clients
 
 import (
 	"testing"
+
+	"qserver/e2e/support/harness"
 )
 
 // phpClients are PHP's Memcached with the options that people use.
@@ -23,7 +25,7 @@ func phpClients() []clientCase {
 		c := &cases[i]
 		c.name, c.flags = "PHP Memcached "+c.name, 1<<16-1
 		c.command = append([]string{"testdata/driver.php"}, c.command...)
-		c.program = func(t *testing.T) []string { return []string{needPHP(t)} }
+		c.program = func(t *testing.T) []string { return []string{harness.NeedPHP(t)} }
 	}
 	return cases
 }

@@ -21,8 +21,8 @@ func enqueueExample(t *testing.T, page, language string, replacements ...string)
 	blocks := harness.CodeBlocks(t, "../../"+page)
 	b := blocks[slices.IndexFunc(blocks, func(b harness.CodeBlock) bool { return b.Language == language })]
 	program := regexp.MustCompile(`\n(while|def) `).Split(b.Text, 2)[0]
-	cmd := harness.BoundedCommand(t, exampleCommand(t, b)[0])
-	cmd.Stdin = strings.NewReader(rewrite(t, program, replacements...))
+	cmd := harness.BoundedCommand(t, harness.ExampleInterpreter(t, b)[0])
+	cmd.Stdin = strings.NewReader(harness.Rewrite(t, program, replacements...))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

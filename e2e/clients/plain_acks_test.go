@@ -25,7 +25,7 @@ const (
 // TestBlogLoopLosesNoJob runs a worker that deletes a job after a success, and sends nothing after a failure.
 func TestBlogLoopLosesNoJob(t *testing.T) {
 	t.Parallel()
-	php := needPHP(t)
+	php := harness.NeedPHP(t)
 	// start uses the default flags, and an address that survives a restart.
 	start := func(t *testing.T, args ...string) *harness.Process {
 		s := &harness.Process{T: t, Program: []string{harness.Binary(t)}, Dir: t.TempDir(), Addr: harness.FreeAddress(t), Args: args}

@@ -59,7 +59,7 @@ func TestPlainWorkers(t *testing.T) {
 // TestCronDrain runs a PHP script that exits at its first miss, on a backlog with a job that always fails.
 func TestCronDrain(t *testing.T) {
 	t.Parallel()
-	w := plainWorker{name: "PHP Memcached", command: []string{needPHP(t), "testdata/plain/worker.php", "Memcached"}}
+	w := plainWorker{name: "PHP Memcached", command: []string{harness.NeedPHP(t), "testdata/plain/worker.php", "Memcached"}}
 	route := startPlainServers(t, harness.Binary(t)).route(t, w, singleServer)
 
 	got := runPlainWorker(t, w, route, plainWorkload{jobs: 200, failAlways: 1, drains: true}, 1 /* seed */)

@@ -61,15 +61,15 @@ func plainWorkers(t testing.TB) []plainWorker {
 	testmode.NeedProgram(t, "nutcracker")
 	testmode.NeedProgram(t, "haproxy")
 
-	phpProgram := harness.Need(t, "PHP Memcache (php-memcache on Debian)", "-r", `exit(class_exists("Memcache") ? 0 : 1);`, needSASL(t, needPHP(t)))
+	phpProgram := harness.Need(t, "PHP Memcache (php-memcache on Debian)", "-r", `exit(class_exists("Memcache") ? 0 : 1);`, harness.NeedSASL(t, harness.NeedPHP(t)))
 	php := func(args ...string) []string {
 		return append([]string{phpProgram, "testdata/plain/worker.php"}, args...)
 	}
 	python := func(library string) []string {
-		return []string{needPython(t, library), "testdata/plain/worker.py", library}
+		return []string{harness.NeedPython(t, library), "testdata/plain/worker.py", library}
 	}
 	node := func(library string) []string {
-		return append(needNode(t, library), "testdata/plain/worker.js", library)
+		return append(harness.NeedNode(t, library), "testdata/plain/worker.js", library)
 	}
 	perl := func(module string) []string {
 		return []string{harness.Need(t, module+" for Perl", "-e", "use "+module, "perl"), "testdata/plain/worker.pl", module}

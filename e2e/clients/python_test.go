@@ -29,19 +29,9 @@ func pythonClients() []clientCase {
 		c.noBatch = true
 		c.drops = c.drops || strings.HasPrefix(c.name, "pymemcache")
 		c.command = append([]string{"testdata/driver.py"}, strings.Fields(c.name)...)
-		c.program = func(t *testing.T) []string { return []string{needPython(t, strings.Fields(c.name)[0])} }
+		c.program = func(t *testing.T) []string { return []string{harness.NeedPython(t, strings.Fields(c.name)[0])} }
 	}
 	return cases
-}
-
-// needPython returns a python3 that has the library.
-func needPython(t testing.TB, library string) string {
-	t.Helper()
-	module, debian := library, "python3-"+library
-	if library == "python-memcached" {
-		module, debian = "memcache", "python3-memcache"
-	}
-	return harness.Need(t, library+" ("+debian+" on Debian)", "-c", "import "+module, "python3", "/usr/bin/python3")
 }
 
 // TestPythonReceipts runs the calls of docs/clients.md that name a message by its receipt, as they are written there.
@@ -52,7 +42,7 @@ func TestPythonReceipts(t *testing.T) {
 	rows := clientMatrix(t)
 	for _, library := range []string{"pymemcache", "pylibmc", "python-memcached"} {
 		t.Run(library, func(t *testing.T) {
-			command := []string{needPython(t, library), "testdata/calls.py", library, s.Port()}
+			command := []string{harness.NeedPython(t, library), "testdata/calls.py", library, s.Port()}
 			for _, found := range call.FindAllStringSubmatch(strings.Join(rows[library], "|"), -1) {
 				command = append(command, found[1])
 			}
@@ -67,7 +57,7 @@ func TestPythonReceipts(t *testing.T) {
 
 func TestPythonMemcachedListsQueues(t *testing.T) {
 	t.Parallel()
-	python := needPython(t, "python-memcached")
+	python := harness.NeedPython(t, "python-memcached")
 	s := harness.StartProgram(t, harness.Binary(t))
 	enqueueAll(t, s, "mail", 0, "hello")
 	const script = `import memcache, sys; print(*memcache.Client(sys.argv[1:], socket_timeout=60).get_stats("queue")[0][1])`

@@ -41,7 +41,7 @@ func TestLoopsReportRefusals(t *testing.T) {
 			for name, s := range refusing {
 				t.Run(name, func(t *testing.T) {
 					t.Parallel()
-					wantLoudFailure(t, "", loopCommand(t, s.Port(), loop.page, loop.marker, changes...))
+					wantLoudFailure(t, "", harness.ExampleCommand(t, s.Port(), loop.page, loop.marker, changes...))
 				})
 			}
 		})
@@ -86,7 +86,7 @@ func TestShellExamplesReportRefusals(t *testing.T) {
 func shellLine(t *testing.T, page, marker string) string {
 	t.Helper()
 	blocks := harness.CodeBlocks(t, "../../"+page)
-	text := blocks[blockIndex(t, blocks, marker)].Text
+	text := blocks[harness.BlockIndex(t, blocks, marker)].Text
 	lines := strings.Split(strings.ReplaceAll(text, "\\\n", ""), "\n")
 	i := slices.IndexFunc(lines, func(line string) bool { return strings.Contains(line, marker) })
 	return strings.TrimPrefix(lines[i], "$ ")

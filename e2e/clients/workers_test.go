@@ -99,7 +99,7 @@ func TestWorkers(t *testing.T) {
 		command func(t *testing.T) []string
 	}{
 		{"PHP", func(t *testing.T) []string {
-			return []string{needPHP(t), scripts + "worker.php", "jobs", handlers + "handler.php"}
+			return []string{harness.NeedPHP(t), scripts + "worker.php", "jobs", handlers + "handler.php"}
 		}},
 		{"Ruby", func(t *testing.T) []string {
 			return []string{harness.Need(t, "ruby", "-e", "", "ruby"), scripts + "worker.rb", "jobs", handlers + "handler.rb"}

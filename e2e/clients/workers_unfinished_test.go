@@ -61,7 +61,7 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 			`Fiber.new {}`:    unfinished,
 		}},
 		{"php", func(t *testing.T) []string {
-			return []string{needPHP(t), "../../scripts/clients/worker.php", "jobs", "testdata/unfinished.php"}
+			return []string{harness.NeedPHP(t), "../../scripts/clients/worker.php", "jobs", "testdata/unfinished.php"}
 		}, map[string]string{
 			`[1, new stdClass]`: acked,
 			`new class { function then() {} function wait() {} }`:                     acked,
@@ -104,7 +104,7 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 // TestPHPWorkerForkFails runs with the real posix_kill disabled: with pid -1 it would signal every process of the user.
 func TestPHPWorkerForkFails(t *testing.T) {
 	t.Parallel()
-	command := []string{needPHP(t), "-d", "disable_functions=posix_kill,pcntl_fork", "../../scripts/clients/worker.php", "jobs", "testdata/nofork.php"}
+	command := []string{harness.NeedPHP(t), "-d", "disable_functions=posix_kill,pcntl_fork", "../../scripts/clients/worker.php", "jobs", "testdata/nofork.php"}
 	for name, ca := range map[string]string{"lease": "", "tunnel": "ca.pem"} {
 		t.Run(name, func(t *testing.T) {
 			s, sockets := harness.StartProgram(t, harness.Binary(t)), t.TempDir()

@@ -1,6 +1,6 @@
 //go:build e2e
 
-package clients
+package examples
 
 import (
 	"fmt"
@@ -147,7 +147,7 @@ func (c idiom) command(t *testing.T, s *doomedServer) *exec.Cmd {
 
 	if strings.Contains(script, "@NGINX") {
 		upstream := &harness.Process{Addr: s.Addr(), HTTP: s.AdminAddr()}
-		script = strings.ReplaceAll(script, "@NGINX", harness.StartNginx(t, upstream, "../../docs/nginx.md", memcModule))
+		script = strings.ReplaceAll(script, "@NGINX", harness.StartNginx(t, upstream, "../../docs/nginx.md", harness.MemcModule))
 	}
 	script = strings.NewReplacer("@HTTP", s.AdminAddr(), "@NC", strings.Replace(s.Addr(), ":", " ", 1)).Replace(script)
 

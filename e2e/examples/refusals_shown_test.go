@@ -1,6 +1,6 @@
 //go:build e2e
 
-package clients
+package examples
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/bradfitz/gomemcache/memcache"
@@ -109,25 +110,23 @@ func refusedLibraries() []refusedLibrary {
 	loads := func(what, program, flag, check string) func(*testing.T) []string {
 		return func(t *testing.T) []string { return []string{harness.Need(t, what, flag, check, program)} }
 	}
-	php := func(t *testing.T) []string { return []string{needSASL(t, needPHP(t)), "testdata/refused.php"} }
+	php := func(t *testing.T) []string {
+		return []string{harness.NeedSASL(t, harness.NeedPHP(t)), "testdata/refused.php"}
+	}
 	python := func(library string) func(*testing.T) []string {
 		return func(t *testing.T) []string {
-			return []string{needSASL(t, needPython(t, library)), "testdata/refused.py", library}
+			return []string{harness.NeedSASL(t, harness.NeedPython(t, library)), "testdata/refused.py", library}
 		}
 	}
 	node := func(module string) func(*testing.T) []string {
-		return func(t *testing.T) []string { return append(needNode(t, module), "testdata/refused.js", module) }
+		return func(t *testing.T) []string { return append(harness.NeedNode(t, module), "testdata/refused.js", module) }
 	}
 	perl := func(module string) func(*testing.T, []string) []string {
 		return script(loads(module, "perl", "-e", "use "+module), "testdata/refused.pl", module)
 	}
 	java := func(t *testing.T) []string {
 		testmode.NeedFull(t)
-		testmode.NeedProgram(t, "javac")
-		if _, err := os.Stat(spymemcached); err != nil {
-			testmode.NotInstalled(t, "spymemcached (libspymemcached-java on Debian)")
-		}
-		return []string{"java", "-XX:TieredStopAtLevel=1", "-cp", spymemcached, "testdata/Refused.java"}
+		return []string{"java", "-XX:TieredStopAtLevel=1", "-cp", harness.NeedSpymemcached(t), "testdata/Refused.java"}
 	}
 	phpMemcache := loads("PHP Memcache (php-memcache on Debian)", "php", "-r", `exit(class_exists("Memcache") ? 0 : 1);`)
 	dalli := loads("Dalli (ruby-dalli on Debian)", "ruby", "-e", `require "dalli"`)
@@ -163,7 +162,7 @@ func refuseGomemcache(t *testing.T, requests []string) (shown []string) {
 		}
 
 		client := memcache.New("127.0.0.1:" + port)
-		client.Timeout = clientTimeout
+		client.Timeout = harness.Timeout
 		var err error
 		if call == "get" {
 			_, err = client.Get(key)
@@ -181,6 +180,14 @@ func refuseGomemcache(t *testing.T, requests []string) (shown []string) {
 	return shown
 }
 
+// searches has the results of suggest by its text. Many refusals look the same, and a search reads the whole manual.
+var searches sync.Map
+
+func suggest(text string) (topics []string) {
+	search, _ := searches.LoadOrStore(text, sync.OnceValue(func() []string { return manual.Suggest(qserver.Manual(), text) }))
+	return search.(func() []string)()
+}
+
 // checkShown fails if what a library has printed is a success, or a message that the manual's search cannot explain.
 func (r refusal) checkShown(t *testing.T, shown string) {
 	t.Helper()
@@ -192,7 +199,7 @@ func (r refusal) checkShown(t *testing.T, shown string) {
 		return
 	}
 
-	found := manual.Suggest(qserver.Manual(), shown)
+	found := suggest(shown)
 	found = found[:min(len(found), 3)]
 	want := []string{r.topic, libraryWords}
 	if shown == "NOT FOUND" {

@@ -1,6 +1,6 @@
 //go:build e2e
 
-package clients
+package examples
 
 import (
 	"os"

@@ -1,6 +1,4 @@
-//go:build e2e
-
-package clients
+package harness
 
 import (
 	"fmt"
@@ -13,68 +11,13 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testmode"
 )
-
-// TestExamples runs the examples of these pages.
-func TestExamples(t *testing.T) {
-	t.Parallel()
-	program := harness.Binary(t)
-	for _, page := range []string{"docs/backup.md", "docs/clients.md", "docs/commands.md", "docs/concepts.md", "docs/protocol.md", "docs/retries.md",
-		"docs/other-clients.md", "docs/job-keys.md", "docs/search.md",
-		"docs/groups.md", "docs/http.md", "docs/operations.md", "docs/recurring.md", "docs/queues.md", "docs/tutorial.md", "docs/deploying-workers.md"} {
-		t.Run(page, func(t *testing.T) {
-			t.Parallel()
-			// The examples keep their libraries' default timeouts, which a slow fsync can exceed.
-			runExamples(t, harness.StartProgram(t, program, "-sync", "never"), "../../"+page)
-		})
-	}
-}
-
-// TestReadme runs the README's examples. All use one server, except those from the master's start to its defrag.
-func TestReadme(t *testing.T) {
-	t.Parallel()
-	needPHP(t)
-	dir, blocks := t.TempDir(), harness.CodeBlocks(t, "../../README.md")
-	pair, defrag := blockIndex(t, blocks, "-mhost"), blockIndex(t, blocks, "qserver defrag")
-	languages := []string{"console", "php"} // the Ruby block is a Rails setting, not a program
-	single := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
-	runBlocks(t, single, dir, slices.Concat(blocks[:pair], blocks[defrag+1:]), languages)
-
-	var ports []string
-	for _, port := range []string{"11311", "11312", "10001", "10002"} {
-		ports = append(ports, port, harness.PortOf(harness.FreeAddress(t)))
-	}
-	start := func(line string) *harness.Process {
-		cmd := exec.Command(harness.Binary(t), strings.Fields(line)[1:]...)
-		cmd.Dir, cmd.Env = dir, harness.Environ()
-		s := harness.Spawn(t, cmd)
-		if !s.Ready() {
-			t.Fatalf("%s:\n%s", line, s.Output())
-		}
-		return s
-	}
-	first, second, _ := strings.Cut(rewrite(t, blocks[pair].Text, ports...), "\n")
-	master, slave := start(first), start(second)
-
-	onSlave, promote := blockIndex(t, blocks, "10002/api"), blockIndex(t, blocks, "qserver promote")
-	runBlocks(t, master, dir, blocks[pair+1:onSlave], languages, ports...)
-	waitCounts(t, slave, "mail", counts{ready: 1})
-	runBlocks(t, slave, dir, blocks[onSlave:promote], languages, ports...)
-	master.Stop()
-	runBlocks(t, slave, dir, blocks[promote:defrag+1], languages, ports...)
-
-	rejoined := start(first) // with its old command line, it now follows the new master
-	enqueueAll(t, slave, "mail", 0, "after the failover")
-	waitCounts(t, rejoined, "mail", counts{ready: 2})
-	harness.MustDial(t, slave.Addr).WantTaken("mail", "hello")
-}
 
 // exampleLanguages are those of the blocks that can be run.
 var exampleLanguages = []string{"console", "php", "perl", "ruby", "python", "go", "js"}
 
-// runExamples runs the examples of a page in their order, with one server, and compares what they print:
+// RunExamples runs the examples of a page in their order, with one server, and compares what they print:
 //
 //	php, perl, ruby, python, go, js    is a program; the text block that follows is its output
 //	console                            is lines of $ COMMAND, each with its output below; ^C at its end interrupts it
@@ -84,34 +27,34 @@ var exampleLanguages = []string{"console", "php", "perl", "ruby", "python", "go"
 //
 // Where the page prints … anything may stand, but for a line's end; a line of … alone stands for any number of lines. The server's
 // ports take the place of the default ones, and likewise with ports, which are pairs of old and new.
-func runExamples(t *testing.T, s *harness.Process, page string, ports ...string) {
+func RunExamples(t *testing.T, s *Process, page string, ports ...string) {
 	t.Helper()
-	runBlocks(t, s, t.TempDir(), harness.CodeBlocks(t, page), exampleLanguages, ports...)
+	RunBlocks(t, s, t.TempDir(), CodeBlocks(t, page), exampleLanguages, ports...)
 }
 
 // progressLine matches what a command prints in addition if it takes more than a second.
 var progressLine = regexp.MustCompile(`(?m)^qserver: .*: \d+( %)?\n`)
 
-// runBlocks is runExamples for the given blocks and languages. Commands run in dir.
-func runBlocks(t *testing.T, s *harness.Process, dir string, blocks []harness.CodeBlock, languages []string, ports ...string) {
+// RunBlocks is RunExamples for the given blocks and languages. Commands run in dir.
+func RunBlocks(t *testing.T, s *Process, dir string, blocks []CodeBlock, languages []string, ports ...string) {
 	t.Helper()
 	replace := strings.NewReplacer(append(ports, "11211", s.Port(), "1978", s.HTTPPort())...).Replace
 	run := func(t *testing.T, want string, command ...string) {
 		t.Helper()
-		cmd := harness.BoundedCommand(t, command[0], command[1:]...)
-		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP, "QSERVER_URL="+s.Addr)
+		cmd := BoundedCommand(t, command[0], command[1:]...)
+		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP, "QSERVER_URL="+s.Addr)
 		if command[0] == "bash" {
 			cmd.Dir = dir
 		}
 		printed, interrupted := strings.CutSuffix(want, "^C\n")
 		if interrupted {
-			interruptAfter(t, cmd, readmePattern(replace(printed)))
+			interruptAfter(t, cmd, outputPattern(replace(printed)))
 			return
 		}
 		out, err := cmd.CombinedOutput()
 		got := strings.ReplaceAll(string(out), "\r\n", "\n")
 		got = progressLine.ReplaceAllString(got, "")
-		if !readmePattern(replace(want)).MatchString(got) {
+		if !outputPattern(replace(want)).MatchString(got) {
 			t.Errorf("%s (%v): got\n%s\nwant\n%s", strings.Join(command, " "), err, got, replace(want))
 		}
 	}
@@ -130,7 +73,7 @@ func runBlocks(t *testing.T, s *harness.Process, dir string, blocks []harness.Co
 				runConsole(t, replace(b.Text), run)
 				return
 			}
-			command := exampleCommand(t, b)
+			command := ExampleInterpreter(t, b)
 			if i+1 == len(blocks) || blocks[i+1].Language != "text" {
 				t.Fatal("its output, a text block, does not follow")
 			}
@@ -163,30 +106,30 @@ func interruptAfter(t *testing.T, cmd *exec.Cmd, want *regexp.Regexp) {
 		}
 		cmd.Wait()
 	}()
-	harness.Eventually(t, fmt.Sprintf("%s printed\n%s", cmd, want), func() bool {
+	Eventually(t, fmt.Sprintf("%s printed\n%s", cmd, want), func() bool {
 		got, _ = os.ReadFile(output.Name())
 		return want.Match(got)
 	})
 }
 
-// exampleCommand returns what runs a program of that block. It skips the test where the library is not installed.
-func exampleCommand(t *testing.T, b harness.CodeBlock) []string {
+// ExampleInterpreter returns what runs a program of that block.
+func ExampleInterpreter(t *testing.T, b CodeBlock) []string {
 	t.Helper()
 	switch b.Language {
 	case "php":
 		if strings.Contains(b.Text, "new Memcache(") {
-			return []string{harness.Need(t, "PHP Memcache (php-memcache on Debian)", "-r", `exit(class_exists("Memcache") ? 0 : 1);`, "php")}
+			return []string{Need(t, "PHP Memcache (php-memcache on Debian)", "-r", `exit(class_exists("Memcache") ? 0 : 1);`, "php")}
 		}
-		return []string{needPHP(t)}
+		return []string{NeedPHP(t)}
 	case "perl":
 		module, _, _ := strings.Cut(b.Text, "\n") // use MODULE;
-		return []string{harness.Need(t, module+" for Perl", "-e", module, "perl")}
+		return []string{Need(t, module+" for Perl", "-e", module, "perl")}
 	case "ruby":
-		return []string{harness.Need(t, "Dalli (ruby-dalli on Debian)", "-e", "require 'dalli'", "ruby")}
+		return []string{Need(t, "Dalli (ruby-dalli on Debian)", "-e", "require 'dalli'", "ruby")}
 	case "python":
-		return []string{needPython(t, "pymemcache")}
+		return []string{NeedPython(t, "pymemcache")}
 	case "js":
-		return needNode(t, "memjs")
+		return NeedNode(t, "memjs")
 	default:
 		return []string{"go", "run"}
 	}
@@ -212,8 +155,8 @@ func runConsole(t *testing.T, text string, run func(t *testing.T, want string, c
 	}
 }
 
-// readmePattern matches what a printed example stands for.
-func readmePattern(want string) *regexp.Regexp {
+// outputPattern matches what a printed example stands for.
+func outputPattern(want string) *regexp.Regexp {
 	var p strings.Builder
 	for line := range strings.Lines(want) {
 		if line == "…\n" {
@@ -224,3 +167,40 @@ func readmePattern(want string) *regexp.Regexp {
 	}
 	return regexp.MustCompile("^" + p.String() + "$")
 }
+
+// ExampleCommand returns the command that runs a page's first example that contains marker, against a port. page is a path from the
+// repository's root, and changes are pairs of old and new text.
+func ExampleCommand(t *testing.T, port, page, marker string, changes ...string) []string {
+	t.Helper()
+	blocks := CodeBlocks(t, "../../"+page)
+	b := blocks[BlockIndex(t, blocks, marker)]
+	file := filepath.Join(t.TempDir(), "example."+b.Language)
+	if err := os.WriteFile(file, []byte(Rewrite(t, b.Text, append(changes, "11211", port)...)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return append(ExampleInterpreter(t, b), file)
+}
+
+// BlockIndex returns the index of the first block that contains text.
+func BlockIndex(t *testing.T, blocks []CodeBlock, text string) int {
+	t.Helper()
+	i := slices.IndexFunc(blocks, func(b CodeBlock) bool { return strings.Contains(b.Text, text) })
+	if i < 0 {
+		t.Fatalf("no example contains %q", text)
+	}
+	return i
+}
+
+// Rewrite applies pairs of old and new text to an example. Each must apply, so that an edit of the manual cannot disable a test.
+func Rewrite(t *testing.T, example string, pairs ...string) string {
+	t.Helper()
+	for pair := range slices.Chunk(pairs, 2) {
+		if !strings.Contains(example, pair[0]) {
+			t.Fatalf("%q is not in the example\n%s", pair[0], example)
+		}
+	}
+	return strings.NewReplacer(pairs...).Replace(example)
+}
+
+// MemcModule is the module of nginx that docs/nginx.md needs.
+const MemcModule = "/usr/lib/nginx/modules/ngx_http_memc_module.so"
