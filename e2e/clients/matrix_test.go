@@ -18,10 +18,12 @@ func clientMatrix(t *testing.T) map[string][]string {
 		t.Fatal(err)
 	}
 	operations := []string{"enqueue", "reserve", "ack", "ack by receipt", "wait", "extend", "nack", "batch"}
-	_, section, _ := strings.Cut(string(text), "\n## Calls\n")
 	common := make([]string, len(operations))
 	rows := make(map[string][]string)
-	for line := range strings.Lines(section) {
+	for line := range strings.Lines(string(text)) {
+		if !strings.HasPrefix(line, "|") {
+			continue
+		}
 		row := strings.Split(strings.Trim(line, "|\n"), "|")
 		for i := range row {
 			row[i] = strings.TrimSpace(row[i])

@@ -3,9 +3,9 @@
 package dashboard
 
 import (
-	"net/url"
+	"fmt"
 	"path/filepath"
-	"slices"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/cdproto/input"
@@ -15,32 +15,8 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-// manualSearches has messages as the program prints them, and tasks, each with the page that a reader needs.
-var manualSearches = []struct{ query, page string }{
-	{"data directory in use: /var/lib/qserver is open in process 4121; stop that process first", "troubleshooting"},
-	{"SERVER_ERROR object too large for cache", "troubleshooting"},
-	{"SERVER_ERROR out of memory storing object (disk full)", "troubleshooting"},
-	{"CLIENT_ERROR bad data chunk", "troubleshooting"},
-	{`level=WARN msg="TLS handshake failed" remote=10.0.0.7:51234 error=EOF`, "troubleshooting"},
-	{"/srv/cluster/log: written by a newer qserver (cluster format 3; this version reads up to 2)", "troubleshooting"},
-	{"no majority has confirmed this server's clock: nothing expires until one does", "clocks"},
-	{"this server does not accept the host name in the request: add it to -admin-hosts", "security"},
-	{"the backup omits corrupt messages: stop the server and run qserver check", "backup"},
-	{"this server's records have diverged from the cluster's", "troubleshooting"},
-	{"-max-item-size", "flags"},
-	{`qserver_queue_messages{queue="mail",state="ready"}`, "metrics"},
-	{"how do I restore a backup", "backup"},
-	{"change a user's password", "security"},
-	{"run a job every night with cron", "recurring"},
-	{"migrating from Sidekiq", "rails-migration"},
-	{"promote a slave to master", "replication"},
-	{"rate limit a queue", "queues"},
-	{"defrag to free disk space", "capacity"},
-	{"replace a failed cluster node", "init"},
-}
-
 // TestManual reads the manual without a login, through the documented nginx sub-path.
-// The tests of admin/manual follow the links of all pages.
+// The tests of admin/manual follow the links of all pages, and manual_prose_test.go checks the prose that this test relies on.
 func TestManual(t *testing.T) {
 	t.Parallel()
 	users := filepath.Join(t.TempDir(), "users")
@@ -61,7 +37,7 @@ func TestManual(t *testing.T) {
 	b.login("ann", "secret of ann")
 	b.click("More")
 	b.click("Manual")
-	b.reads("The qserver manual")
+	b.reads(manualTitle)
 }
 
 // checkManualLinks fetches every link of the open page.
@@ -73,19 +49,10 @@ func checkManualLinks(b *browser) {
 
 func checkManualSearch(b *browser) {
 	b.click("Search the manual")
-	b.write("rotate a password" + kb.Enter)
+	b.write(strings.ToLower(searchedHeading) + kb.Enter)
 	b.until(`document.querySelector('article mark') && document.readyState === 'complete'`)
 	b.click(b.text("article a"))
-	b.until(`document.querySelector(':target')?.textContent === 'Rotate a password'`)
-
-	const firstThree = `[...document.querySelectorAll('article a')].slice(0, 3).map(a => a.pathname)`
-	for _, tt := range manualSearches {
-		b.open("docs?q=" + url.QueryEscape(tt.query))
-		got, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]string](firstThree))
-		if err != nil || !slices.Contains(got, "/qserver/docs/"+tt.page) {
-			b.t.Errorf("%q finds %v (%v), want %s", tt.query, got, err, tt.page)
-		}
-	}
+	b.until(fmt.Sprintf(`document.querySelector(':target')?.textContent === %q`, searchedHeading))
 }
 
 // checkManualCopy pastes a copied block into a field. The browser's host is no secure context, so it lacks navigator.clipboard.

@@ -19,7 +19,7 @@
 // backlog to show, so every scenario has other jobs behind the ones it tests. Their events start with "backlog".
 //
 // Each scenario records its outcome on Redis. qserver must have the same one, unless the scenario declares an improvement, or
-// a limit that the framework's page states.
+// a limit that the framework's page states. limits_test.go checks those quotes, and needs no build tag.
 //
 // CI plays the scenarios on qserver. A full run also plays them on Redis, which verifies the recorded outcomes.
 //

@@ -151,7 +151,8 @@ class AnyIO(Case):
 class FastAPI(Case):
     def test_example_of_the_readme(self):
         readme = (Path(__file__).parents[1] / "README.md").read_text()
-        (self.dir / "service.py").write_text(re.search(r"(?s)## asyncio.*?```python\n(.*?)```", readme)[1])
+        examples = re.findall(r"(?s)```python\n(.*?)```", readme)
+        (self.dir / "service.py").write_text(next(code for code in examples if "FastAPI(" in code))
         listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         service = self.enterContext(subprocess.Popen(
             [sys.executable, "-u", "-m", "uvicorn", "--no-access-log", "--fd", str(listener.fileno()), "service:app"],
