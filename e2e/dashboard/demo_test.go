@@ -61,8 +61,9 @@ func TestDemoPrintsMemcachedAddress(t *testing.T) {
 //
 //	go test -tags e2e ./e2e/dashboard -run 'TestDemo$|JobClasses' -update
 func TestDemo(t *testing.T) {
+	s := startDemo(t) // its first minute passes while the test waits for its turn
 	t.Parallel()
-	b := openBrowser(t, startDemo(t))
+	b := openBrowser(t, s)
 	b.as(look{"en", "light", false})
 	b.open("")
 	b.patience = 2*time.Minute + pageTimeout
