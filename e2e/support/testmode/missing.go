@@ -22,7 +22,7 @@ func Missing(t testing.TB, format string, args ...any) {
 // NotInstalled reports a tool as [Missing].
 func NotInstalled(t testing.TB, tool string) {
 	t.Helper()
-	Missing(t, "%s is not installed: scripts/install-test-tools installs it", tool)
+	Missing(t, "%s is not installed: run scripts/install-test-tools, with the argument release for a full run", tool)
 }
 
 // NeedProgram returns the path of a program, or reports it as [Missing].
