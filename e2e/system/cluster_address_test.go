@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // These tests follow "Changing addresses" in docs/cluster.md.
@@ -73,6 +74,9 @@ func TestClusterElectsNodeAtNewAddress(t *testing.T) {
 		"two swap": func(a, b *member) { a.name, b.name = b.name, a.name },
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "two swap" {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			c, a, b, behind := stoppedWithOneBehind(t)
 			move(a, b)
@@ -114,6 +118,9 @@ func TestClusterRecoversAtNewAddresses(t *testing.T) {
 		"three rotate": func(a, b, behind *member) { a.name, b.name, behind.name = b.name, behind.name, a.name },
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "three move" {
+				testmode.NeedFull(t)
+			}
 			t.Parallel()
 			c, a, b, behind := stoppedWithOneBehind(t)
 			move(a, b, behind)
@@ -164,6 +171,7 @@ func (m *member) lastEntry() []int {
 
 // A copy lacks what the original has confirmed since, so it must not get the original's vote.
 func TestClusterRefusesCopyOfRunningNode(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	c := startMembers(t)
 	original := c.followers()[0]

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/checkpoint"
 	"qserver/storage/datadir"
 )
@@ -42,6 +43,10 @@ func TestClusterDamage(t *testing.T) {
 		{"cluster/identity", 20, someBytes, true},
 		{"cluster/snapshot", 20, someBytes, true},
 	} {
+		if !testmode.Full() && tt.files != "tree" {
+			continue
+		}
+
 		m := c.followers()[0]
 		for range 2 { // its logs are new after a copy, and must reach beyond the damage
 			c.works(100)

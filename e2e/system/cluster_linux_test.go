@@ -77,7 +77,7 @@ func TestClusterNetwork(t *testing.T) {
 func BenchmarkTargetClusterNetwork(b *testing.B) { testClusterNetwork(b) }
 
 func testClusterNetwork(t testing.TB) {
-	for _, tt := range []struct {
+	for i, tt := range []struct {
 		name string
 		args []string
 		do   func(*members)
@@ -154,6 +154,9 @@ func testClusterNetwork(t testing.TB) {
 		}},
 	} {
 		scenario(t, tt.name, func(t testing.TB) {
+			if i > 0 {
+				testmode.NeedFull(t)
+			}
 			c := startFarMembers(t, tt.args...)
 			c.work(clusterProducers, 4)
 			c.works(200)

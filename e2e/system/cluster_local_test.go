@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestClusterLocal types commands at scripts/cluster-local, ends it in each way, and looks for what it has left behind.
@@ -31,6 +32,9 @@ func TestClusterLocal(t *testing.T) {
 		{"SIGTERM", func(_ io.Writer, script *os.Process) error { return script.Signal(syscall.SIGTERM) }, 130},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			if tt.name != "quit" {
+				testmode.NeedFull(t)
+			}
 			dir := t.TempDir()
 			script := clusterLocal(t, dir)
 			in, err := script.StdinPipe()

@@ -113,12 +113,13 @@ func (c *members) follows(m *member) {
 	c.t.Logf("%s follows after %v", m.name, time.Since(begin).Round(time.Millisecond))
 }
 
-// TestClusterAddLarge adds a server to a cluster that has up to 200 MB of messages, while clients work.
+// TestClusterAddLarge adds a server to a cluster that has 200 MB of messages, while clients work.
 func TestClusterAddLarge(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	c := startMembers(t, append(calm, "-ulim", "16MiB")...)
 	fourth := c.add(harness.FreeAddress(t), harness.FreeAddress(t), harness.FreeAddress(t), nil)
-	count := testmode.Size(200, 20)
+	count := 200
 	body := strings.Repeat("0123456789abcdef", 1<<16)
 	w, err := harness.Dial(c.leader().Addr)
 	if err != nil {
@@ -145,6 +146,7 @@ func TestClusterAddLarge(t *testing.T) {
 
 // TestClusterRecover makes the last of three servers a single one, and that one a cluster again.
 func TestClusterRecover(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	c := startMembers(t, calm...)
 	enqueueRange(t, c.followers()[0].Addr, "jobs", 1, 1000)
@@ -176,10 +178,11 @@ func TestClusterRecover(t *testing.T) {
 
 // TestClusterOfFive: two of five are away at a time, each time others, and one of those that stay loses power.
 func TestClusterOfFive(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	c := startSomeMembers(t, 5, hasty...)
 	c.work(clusterProducers, 4)
-	for range testmode.Size(3, 1) {
+	for range 3 {
 		c.works(100)
 		c.list[0].pause()
 		c.list[1].pause()
@@ -217,8 +220,9 @@ func TestClusterOfFive(t *testing.T) {
 
 // TestClusterLog: while one server is away and large messages come and go, the log that is kept for it stays small, and it gets a copy when it is back.
 func TestClusterLog(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
-	keep := fmt.Sprint(testmode.Size(16, 4), "MiB")
+	keep := "16MiB"
 	c := startMembers(t, append(calm, "-ulim", keep, "-ulog-keep", keep)...)
 	away := c.followers()[0]
 	away.Kill()
@@ -229,7 +233,7 @@ func TestClusterLog(t *testing.T) {
 	}
 	defer w.Close()
 	body := strings.Repeat("0123456789abcdef", 1<<16)
-	count, limit := testmode.Size(400, 150), int64(testmode.Size(200, 100))<<20
+	count, limit := 400, int64(200<<20)
 	for i := range count {
 		fmt.Fprintf(w, "set jobs 0 0 %d\r\n%s\r\nget jobs\r\ndelete jobs\r\n", len(body), body)
 		if answer, err := w.Line(); answer != "STORED" {

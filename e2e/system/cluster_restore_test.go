@@ -12,10 +12,12 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestClusterRestoredNode loses acknowledged messages by restoring a node from an old copy, and recovers them as docs/cluster.md describes.
 func TestClusterRestoredNode(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
 	all := startMembers(t, calm...)
 	a, followers := all.leader(), all.followers()

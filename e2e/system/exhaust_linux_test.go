@@ -25,7 +25,7 @@ import (
 // after which everything must recover without an operator.
 func TestExhaustion(t *testing.T) {
 	t.Parallel()
-	for _, resource := range []struct {
+	for k, resource := range []struct {
 		name           string
 		diskBytes      int64
 		wrapper, flags []string
@@ -47,7 +47,8 @@ func TestExhaustion(t *testing.T) {
 					continue
 				}
 				t.Run(resource.name+"/"+topology+"/"+event.name, func(t *testing.T) {
-					if i != j { // CI exhausts each resource once in each topology, and once with each event
+					// CI exhausts the disk in each topology, and the other resources in one. Each topology has its own event.
+					if i != j || resource.name != "disk" && i != k%3 {
 						testmode.NeedFull(t)
 					}
 					t.Parallel()
