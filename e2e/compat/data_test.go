@@ -113,7 +113,7 @@ func TestDataOpensWhole(t *testing.T) {
 // A promotion leaves an epoch, a gap in the receipts and a role that overrides -mhost.
 func TestPromotedSlaveOpensWhole(t *testing.T) {
 	parallel(t)
-	forEach(t, recentReleases, func(t *testing.T, release string) {
+	inTurn(t, recentReleases, func(t *testing.T, release string) {
 		lostMaster := newServer(t, t.TempDir())
 		lostMaster.HTTP = recordedAddresses(t)[0] // the role applies only to the -mhost and -mport that it was set with
 		if *golden.Update {
@@ -129,6 +129,13 @@ func TestPromotedSlaveOpensWhole(t *testing.T) {
 }
 
 var recordedAddressesInUse sync.Mutex
+
+// inTurn is forEach for tests that use recordedAddresses. As parallel tests, they would take every slot only to wait for each other.
+func inTurn(t *testing.T, names []string, test func(t *testing.T, name string)) {
+	for _, name := range names {
+		t.Run(name, func(t *testing.T) { test(t, name) })
+	}
+}
 
 // recordedAddresses reserves the addresses of the recorded clusters until the end of the test. They are fixed, because Raft stores them.
 func recordedAddresses(t *testing.T) []string {
@@ -154,7 +161,7 @@ func recordCluster(t *testing.T, release string) {
 
 func TestClusterDataOpensWhole(t *testing.T) {
 	parallel(t)
-	forEach(t, releases[1:], func(t *testing.T, release string) {
+	inTurn(t, releases[1:], func(t *testing.T, release string) {
 		if *golden.Update {
 			t.Run("record", func(t *testing.T) { recordCluster(t, release) })
 		}

@@ -88,7 +88,7 @@ func TestNewerClusterFormatIsRefused(t *testing.T) {
 		},
 	} {
 		t.Run(file, func(t *testing.T) {
-			forEach(t, lastOfEachFormat()[1:], func(t *testing.T, release string) {
+			inTurn(t, lastOfEachFormat()[1:], func(t *testing.T, release string) {
 				dir := recordedDir(t, release, "cluster")
 				change(t, filepath.Join(dir, "0", file))
 				refused(t, newer, newCluster(t, dir, recordedAddresses(t))[0].Flags()...)

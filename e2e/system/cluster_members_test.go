@@ -222,8 +222,7 @@ func TestClusterOfFive(t *testing.T) {
 func TestClusterLog(t *testing.T) {
 	testmode.NeedFull(t)
 	t.Parallel()
-	keep := "16MiB"
-	c := startMembers(t, append(calm, "-ulim", keep, "-ulog-keep", keep)...)
+	c := startMembers(t, append(calm, "-ulim", "16MiB", "-ulog-keep", "16MiB")...)
 	away := c.followers()[0]
 	away.Kill()
 	leader := c.leader()

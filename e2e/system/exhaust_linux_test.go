@@ -173,6 +173,9 @@ func TestLaggingReplicaOnFullDisks(t *testing.T) {
 	for _, nodes := range []int{2, 3} {
 		for _, jobs := range []int{loadBatch, 7000} {
 			t.Run(fmt.Sprintf("%d nodes/after %d jobs", nodes, jobs), func(t *testing.T) {
+				if jobs == loadBatch {
+					testmode.NeedFull(t)
+				}
 				t.Parallel()
 				d := deploy(t, nodes, 64<<20, nil, "-memory", "64MiB")
 				d.paced = true
