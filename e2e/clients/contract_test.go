@@ -48,7 +48,7 @@ const clientTimeout = 2 * time.Minute
 // missing. Whatever else goes wrong is error TEXT.
 type clientCase struct {
 	name    string
-	program func(t *testing.T) []string                                                // what runs the script; it skips the test where the library isn't installed
+	program func(t *testing.T) []string                                                // what runs the script; it ends the test if the library is missing
 	command []string                                                                   // the script, and the arguments after port and timeout
 	dial    func(t *testing.T, s *harness.Process, timeout time.Duration) clientDriver // in place of these, for a client in Go
 	prefix  string                                                                     // what the library puts before each key

@@ -15,7 +15,7 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// startFollower starts the production set-up and returns a follower. It skips the test first if a tool is missing.
+// startFollower starts the production set-up and returns a follower. It ends the test first if a tool is missing.
 func startFollower(t testing.TB, serverFlags ...string) *harness.Process {
 	t.Helper()
 	findChromium(t)

@@ -9,7 +9,7 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-// runtimeProgram returns a program of a runtime that scripts/install-test-tools installs, and skips the test without it.
+// runtimeProgram returns a program of a runtime that scripts/install-test-tools installs.
 func runtimeProgram(t *testing.T, runtime, name string) string {
 	t.Helper()
 	dir := filepath.Join(harness.ToolsDir(), "runtimes", runtime)

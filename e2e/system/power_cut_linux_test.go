@@ -20,7 +20,7 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// loopDisk returns a new disk, and skips the test if this machine cannot mount one.
+// loopDisk returns a new disk, and ends the test if this machine cannot mount one.
 func loopDisk(t *testing.T) *loopfs.Disk {
 	t.Helper()
 	if err := loopfs.Available(); err != nil {

@@ -17,7 +17,7 @@ type subject struct {
 	framework bool
 	env       harness.Environment // of a framework
 
-	// These return a command that is not yet started, or skip the test if a tool is missing. They are called
+	// These return a command that is not yet started, or end the test if a tool is missing. They are called
 	// concurrently. The process must be the program itself: a wrapper has to exec it. A nil Env means harness.Environ.
 	worker   func(t *testing.T, o workerOptions) *exec.Cmd
 	producer func(t testing.TB, url string) *exec.Cmd

@@ -31,7 +31,7 @@ func TestNewestRuby(t *testing.T) {
 	testmode.NeedFull(t)
 	t.Parallel()
 	ruby := needRuntime(t, "ruby-4", "ruby")
-	harness.Stable.Argv(t, "ruby") // skips the test if the environment is missing
+	harness.Stable.Argv(t, "ruby") // ends the test if the environment is missing
 	gems := filepath.Join(harness.ToolsDir(), "env/stable/usr/share/rubygems-integration/all")
 	files, _ := filepath.Glob(rubyPackage + "/test/*_test.rb")
 	if len(files) == 0 {

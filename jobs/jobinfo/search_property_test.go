@@ -111,7 +111,7 @@ func encodeJobs(t *testing.T, program, script string, jobs []randomJob) []map[st
 	cmd.Stderr = &stderr
 	output, err := cmd.Output()
 	if cmd.ProcessState.ExitCode() == 69 { // the environment is not installed
-		t.Skip(stderr.String())
+		testmode.Missing(t, "%s", &stderr)
 	}
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", script, err, &stderr)

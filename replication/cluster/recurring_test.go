@@ -28,9 +28,8 @@ func TestScheduler(t *testing.T) {
 	}
 	for seed := first; seed < first+count; seed++ {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runRecurringJob(t, seed, steps) }) }) {
-			t.Logf("to replay: QSERVER_TEST_SEED=%d go test ./replication/cluster -short=%v "+
-				"-run '^TestScheduler$' -cluster.schedules 1 -count 50 -failfast",
-				seed, testmode.Reduced())
+			t.Logf("to replay: QSERVER_TEST_FULL=%s QSERVER_TEST_SEED=%d go test ./replication/cluster "+
+				"-run '^TestScheduler$' -cluster.schedules 1 -count 50 -failfast", testmode.Size("1", ""), seed)
 		}
 	}
 }

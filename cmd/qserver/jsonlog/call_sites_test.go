@@ -12,8 +12,6 @@ import (
 
 	"golang.org/x/tools/go/packages"
 	"golang.org/x/tools/go/types/typeutil"
-
-	"qserver/e2e/support/testmode"
 )
 
 // numbersAsText are the keys of identifiers, which may not fit a signed integer.
@@ -21,8 +19,6 @@ var numbersAsText = strings.Fields("epoch id")
 
 // TestCallSites checks that the lists of keys keep each logged number and boolean in its own type.
 func TestCallSites(t *testing.T) {
-	testmode.NeedFull(t) // it loads the whole program
-
 	var paths []string
 	program := load(t, packages.NeedName|packages.NeedImports|packages.NeedDeps, "qserver/cmd/qserver")
 	for pkg := range packages.Postorder(program) {

@@ -56,7 +56,7 @@ var whyUnavailable = sync.OnceValues(func() (string, error) {
 	return "", nil
 })
 
-// Need skips the test, with the reason, if this machine cannot make calls fail.
+// Need ends the test with [testmode.Missing] if this machine cannot make calls fail.
 func Need(t testing.TB) {
 	t.Helper()
 

@@ -136,7 +136,7 @@ func SpawnGroup(t testing.TB, cmd *exec.Cmd) *Process {
 	return process
 }
 
-// StartRedis starts a private Redis without snapshots at address, and skips the test if Redis is not installed.
+// StartRedis starts a private Redis without snapshots at address.
 func StartRedis(t testing.TB, address, dir string, args ...string) *Process {
 	t.Helper()
 	Need(t, "redis-server", "-c", "command -v redis-server", "sh")

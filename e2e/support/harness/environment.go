@@ -32,10 +32,7 @@ func (e Environment) Argv(t testing.TB, program string, args ...string) []string
 
 	enter, err := e.entryPoint()
 	if err != nil {
-		if e == Stable {
-			testmode.Missing(t, "%v", err)
-		}
-		t.Skip(err) // Debian sid often cannot be installed
+		testmode.Missing(t, "%v", err)
 	}
 	return append([]string{enter}, argv...)
 }
@@ -46,7 +43,7 @@ func (e Environment) Installed() bool {
 	return e == Host || err == nil
 }
 
-// Repeats reports whether a test in this environment is a repetition of the same test in main; see [testmode.NeedFull].
+// Repeats reports whether a test in this environment only repeats the same test in main, so that CI can leave it to the release.
 // If main is not installed, nothing repeats it, so the test still runs somewhere.
 func (e Environment) Repeats(main Environment) bool {
 	return e != main && main.Installed()

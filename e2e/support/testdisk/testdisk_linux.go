@@ -27,7 +27,7 @@ func UseMemory() {
 }
 
 // Small mounts a file system of the given size until the test ends. It returns the mount point and a function that
-// resizes the file system. It skips the test if mounting is not allowed.
+// resizes the file system. It needs root.
 func Small(t testing.TB, bytes int64) (dir string, resize func(bytes int64)) {
 	t.Helper()
 	testmode.NeedRoot(t, "mount a small file system")
@@ -55,7 +55,7 @@ func Small(t testing.TB, bytes int64) (dir string, resize func(bytes int64)) {
 	}
 }
 
-// Bind mounts the file at source over the one at target until the test ends. Call Small first, which skips the test
+// Bind mounts the file at source over the one at target until the test ends. Call Small first, which ends the test
 // if mounting is not allowed.
 func Bind(t testing.TB, source, target string) {
 	t.Helper()
