@@ -83,12 +83,13 @@ func TestSampleConfigurationNeverChanges(t *testing.T) {
 	}
 }
 
-// checkManual checks that dir has the alert rules, and every file of the manual.
+// checkManual checks that dir has the alert rules, and every file of the manual. A release changes only the chart's
+// version, and a package adds its copyright file.
 func checkManual(t *testing.T, dir string) {
 	t.Helper()
 	contains(t, read(t, dir, "scripts/monitoring/alerts.yml"), "docs/alerts.md")
 	contains(t, read(t, dir, "packaging/helm/alerts.yml"), "docs/alerts.md")
-	output(t, shell(checkout, `packaging/copy-manual "$1"; diff -r -x Chart.yaml "$1" "$2"`, t.TempDir(), dir)) // the chart's version differs
+	output(t, shell(checkout, `packaging/copy-manual "$1"; diff -r -x Chart.yaml -x copyright "$1" "$2"`, t.TempDir(), dir))
 }
 
 func TestReleasedChart(t *testing.T) {
