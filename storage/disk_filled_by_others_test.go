@@ -36,9 +36,6 @@ func TestDrainedStoreFreesDiskThatOthersFilled(t *testing.T) {
 		"no spare segment":         {stored: 190, producing: true},
 		"restart before the drain": {stored: 200, restart: true},
 	} {
-		if testmode.Reduced() && tt.fresh == 0 && tt.left != 1 {
-			continue
-		}
 		t.Run(name, func(t *testing.T) {
 			disk, resize := testdisk.Small(t, 1<<30)
 			synctest.Test(t, func(t *testing.T) {

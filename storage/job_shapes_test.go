@@ -3,7 +3,6 @@ package storage_test
 import (
 	"testing"
 
-	"qserver/e2e/support/testmode"
 	"qserver/e2e/support/testshape"
 )
 
@@ -35,7 +34,6 @@ func TestJobShapes(t *testing.T) {
 }
 
 func TestJobShapesOfSlowTests(t *testing.T) {
-	testmode.NeedFull(t)
 	testshape.Run(t, []testshape.Shape{testshape.Grouped, testshape.Many},
 		TestReadsBehindExpiredMessages, TestDueBacklogStaysOnDisk,
 		TestLeasesSurvive, TestKilledWhileHeld, TestRestartKeepsOrderAndReserved, TestPromotedBeforeItsCheckpoint,

@@ -72,7 +72,10 @@ func (x *stress) rest(d time.Duration) {
 func TestStress(t *testing.T) {
 	length := *stressTime
 	if length == 0 {
-		length = testmode.Size(3*time.Second, 300*time.Millisecond)
+		length = 300 * time.Millisecond
+		if testmode.Full() { // also with the race detector, which this test is for
+			length = 3 * time.Second
+		}
 	}
 	for i, o := range []storage.Options{
 		{Sync: storage.SyncNever, Window: 8, Memory: 512 << 10},

@@ -3,6 +3,7 @@
 package faults
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -348,9 +349,10 @@ func newRoot(t *testing.T) string {
 // memoryDir returns a directory in memory with room for the servers' reserves, or "" if there is none.
 func memoryDir() string {
 	const room = 2 << 30
+	dir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
 	var disk syscall.Statfs_t
-	if err := syscall.Statfs("/dev/shm", &disk); err == nil && disk.Bavail*uint64(disk.Bsize) >= room {
-		return "/dev/shm"
+	if err := syscall.Statfs(dir, &disk); err == nil && disk.Bavail*uint64(disk.Bsize) >= room {
+		return dir
 	}
 	return ""
 }

@@ -44,7 +44,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder, ci: onLanguages | onOwnLoops},
 
 	{name: "ack: one round trip per job", run: (*trial).roundTripsInBacklog, needs: oneRoundTrip, ci: onLanguages, release: onCelery | onRails},
-	{name: "ack: refused", run: (*trial).refusedAck, ci: onLanguages, release: onCelery | onLaravel},
+	{name: "ack: refused", run: (*trial).refusedAck, ci: onLanguages, release: onOwnLoops},
 	{name: "ack: SIGTERM before the next job", run: (*trial).stopBehindAck, ci: onLanguages, release: onOwnLoops},
 	{name: "ack: empty queue", run: (*trial).ackInEmptyQueue, ci: onLanguages, release: onCelery | onLaravel},
 	{name: "ack: hurried", run: (*trial).hurriedAck, ci: onGo | onNode},
@@ -56,7 +56,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "shutdown: canceled member", run: func(c *trial) { c.shutdownOfCanceledMember("raise", 600) }, ci: onLanguages},
 	{name: "shutdown: abandoned job", run: func(c *trial) { c.shutdownDeadline("ignore", 5900*time.Millisecond) }, ci: onNode, release: onLanguages},
 	{name: "shutdown: abandoned member", run: func(c *trial) { c.shutdownOfCanceledMember("ignore", 2) }, release: onLanguages},
-	{name: "SIGKILL", run: (*trial).killInJob, ci: onLanguages, release: onCelery | onLaravel},
+	{name: "SIGKILL", run: (*trial).killInJob, ci: onLanguages, release: onFrameworks},
 	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, ci: onLanguages},
 	{name: "crash after a restart", run: (*trial).crashAfterRestart, release: onProcessTokens},
 	{name: "closed connection", run: (*trial).jobsOfClosedConnection, release: onProcessTokens},

@@ -78,6 +78,7 @@ func (j *randomJob) text() string {
 }
 
 func TestSearchWithRealEncoders(t *testing.T) {
+	testmode.External(t)
 	random := testmode.Rand(t)
 	jobs := make([]randomJob, 60)
 	for i := range jobs {

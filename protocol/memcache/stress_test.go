@@ -19,7 +19,10 @@ import (
 
 // Many clients do whatever clients do, at random moments: every command gets its right answer in time, and nothing is left over at the end.
 func TestRandomClients(t *testing.T) {
-	length := testmode.Size(4*time.Second, time.Second)
+	length := time.Second
+	if testmode.Full() { // also with the race detector, which this test is for
+		length = 4 * time.Second
+	}
 	seed := testmode.Seed(t)
 	for _, mode := range []struct {
 		name    string

@@ -180,9 +180,6 @@ func TestFaults(t *testing.T) {
 		if (uint64(i)+*seed)%2 == 0 {
 			mode, name = storage.SyncAlways, "always"
 		}
-		if !testmode.Full() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
-			continue
-		}
 		t.Run(f.name+"/"+name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, 3, mode, *seed+uint64(i)<<32)

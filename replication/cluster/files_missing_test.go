@@ -14,7 +14,6 @@ import (
 
 	"qserver/e2e/support/faultfs"
 	"qserver/e2e/support/testdisk"
-	"qserver/e2e/support/testmode"
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/offline"
@@ -120,10 +119,7 @@ func TestAnyFileCanBeMissing(t *testing.T) {
 	}
 	unjoined["cluster/identity"] = testdisk.ReadImage(t, dir)["cluster/identity"]
 	losses = append(losses, testdisk.Loss{Name: "identity from before joining", Image: unjoined})
-	for i, loss := range losses {
-		if testmode.Reduced() && i%8 != 0 {
-			continue
-		}
+	for _, loss := range losses {
 		t.Run(loss.Name, func(t *testing.T) {
 			problems := checkImage(t, loss.Image)
 			synctest.Test(t, func(t *testing.T) {

@@ -222,9 +222,6 @@ func TestInterruptedChange(t *testing.T) {
 	for action, entries := range map[string]int32{"remove": 2, "add": 2, "replace": 4} {
 		for at := range entries {
 			for _, delivered := range []bool{true, false} {
-				if testmode.Reduced() && (at != 1 || delivered == (action == "add")) {
-					continue
-				}
 				t.Run(fmt.Sprintf("%s/entry %d/delivered %v", action, at, delivered), func(t *testing.T) {
 					simulateMembers(t, 4, func(g *group, leader *member, followers []*member) {
 						target := followers[0]

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"qserver/e2e/support/faultfs"
-	"qserver/e2e/support/testmode"
 	"qserver/replication/cluster"
 	"qserver/storage"
 )
@@ -68,7 +67,7 @@ func bodiesIn(t *testing.T, s *storage.Store) (bodies []string) {
 // TestRestoredNode commits messages on A and B only, and restores B from an older copy. B and C then form a majority without these messages.
 // A must report that and keep them, and B and C must keep running with what they have acknowledged since.
 func TestRestoredNode(t *testing.T) {
-	for i, tt := range []struct {
+	for _, tt := range []struct {
 		name                   string
 		elections              int  // among A and B, which B forgets
 		later                  int  // messages that B and C commit before A returns
@@ -87,9 +86,6 @@ func TestRestoredNode(t *testing.T) {
 		{name: "all start together", together: true},
 		{name: "all start together and A has compacted its log", together: true, compactOld: true},
 	} {
-		if testmode.Reduced() && i%3 != 0 {
-			continue
-		}
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, 3, storage.SyncEnqueue, *seed)

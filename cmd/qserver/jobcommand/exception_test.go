@@ -41,6 +41,9 @@ func TestUncaughtExceptions(t *testing.T) {
 		}`, "java.lang.IllegalStateException: boom"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			if tt.command == java {
+				testmode.NeedFull(t)
+			}
 			report := stderrOf(t, strings.Fields(tt.command), tt.source)
 			var output tail
 			wantListed := func(printed, want string) {

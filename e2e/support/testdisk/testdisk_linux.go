@@ -3,6 +3,7 @@
 package testdisk
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"syscall"
@@ -13,7 +14,7 @@ import (
 
 // UseMemory makes t.TempDir return directories in memory, if more than 1 GiB is free there. Call it from TestMain.
 func UseMemory() {
-	const memoryDir = "/dev/shm"
+	memoryDir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
 	var stat syscall.Statfs_t
 	if err := syscall.Statfs(memoryDir, &stat); err != nil {
 		return

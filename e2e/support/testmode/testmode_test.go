@@ -58,9 +58,21 @@ func TestMissingToolFailsOnlyAStrictRun(t *testing.T) {
 	for value, strict := range map[string]bool{"": false, "1": true} {
 		t.Setenv(strictVariable, value)
 		test := &verdict{TB: t}
-		NeedProgram(test, "no-such-program")
+		NotInstalled(test, "a program")
 		if test.failed != strict || test.skipped == strict {
 			t.Errorf("%s=%s: failed: %v, skipped: %v", strictVariable, value, test.failed, test.skipped)
+		}
+	}
+}
+
+func TestPlainPackageTestsNeedOnlyGo(t *testing.T) {
+	t.Setenv(fullVariable, "")
+	for value, strict := range map[string]bool{"": false, "1": true} {
+		t.Setenv(strictVariable, value)
+		test := &verdict{TB: t}
+		NeedProgram(test, "go")
+		if test.skipped == strict {
+			t.Errorf("%s=%s: skipped: %v", strictVariable, value, test.skipped)
 		}
 	}
 }
