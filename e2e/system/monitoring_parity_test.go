@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/admin/routes"
 	"qserver/e2e/support/harness"
@@ -74,8 +75,11 @@ func runSampleJobs(t *testing.T, s *harness.Process) {
 	put := func(key string) { c.Do(fmt.Sprintf("set %s 0 0 %d\r\n%s\r\n", key, len(job), job), "STORED") }
 
 	for _, outcome := range []string{"bury", "ack", "delay=3600"} {
+		const measurable = 5 * time.Millisecond // waits and runs are counted in whole milliseconds
 		put("q")
+		time.Sleep(measurable)
 		c.WantSoon("q", job)
+		time.Sleep(measurable)
 		c.Do("set q/fail/"+outcome+" 0 0 4\r\nboom\r\n", "STORED")
 	}
 	put("q")
