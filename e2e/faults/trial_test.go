@@ -3,7 +3,6 @@
 package faults
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -22,6 +21,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/e2e/support/failcall"
 	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
 )
 
 // longestOutage is when a lasting fault ends by itself, so that an operation may wait for the disk.
@@ -336,7 +336,8 @@ func (s *transcript) String() string {
 
 // newRoot creates a trial's directory. It is in memory if there is room, which makes fsyncs free.
 func newRoot(t *testing.T) string {
-	dir, err := os.MkdirTemp(memoryDir(), "faults")
+	const room = 2 << 30 // for the servers' reserves
+	dir, err := os.MkdirTemp(testdisk.MemoryDir(room), "faults")
 	if err == nil {
 		dir, err = filepath.EvalSymlinks(dir) // the injector compares paths as text
 	}
@@ -344,15 +345,4 @@ func newRoot(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return dir
-}
-
-// memoryDir returns a directory in memory with room for the servers' reserves, or "" if there is none.
-func memoryDir() string {
-	const room = 2 << 30
-	dir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(dir, &disk); err == nil && disk.Bavail*uint64(disk.Bsize) >= room {
-		return dir
-	}
-	return ""
 }

@@ -12,19 +12,21 @@ import (
 	"qserver/e2e/support/testmode"
 )
 
-// UseMemory makes t.TempDir return directories in memory, if more than 1 GiB is free there. Call it from TestMain.
+// UseMemory makes t.TempDir return directories in memory, if 1 GiB is free there. Call it from TestMain.
 func UseMemory() {
-	memoryDir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
-	var stat syscall.Statfs_t
-	if err := syscall.Statfs(memoryDir, &stat); err != nil {
-		return
+	if dir := MemoryDir(1 << 30); dir != "" {
+		os.Setenv("TMPDIR", dir)
 	}
+}
 
-	const minFreeBytes = 1 << 30
-	freeBytes := int64(stat.Bavail) * int64(stat.Bsize)
-	if freeBytes > minFreeBytes {
-		os.Setenv("TMPDIR", memoryDir)
+// MemoryDir returns a directory in memory that has the given number of bytes free, or "" if there is none.
+func MemoryDir(room uint64) string {
+	dir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
+	var disk syscall.Statfs_t
+	if err := syscall.Statfs(dir, &disk); err != nil || disk.Bavail*uint64(disk.Bsize) < room {
+		return ""
 	}
+	return dir
 }
 
 // Small mounts a file system of the given size until the test ends. It returns the mount point and a function that

@@ -9,6 +9,9 @@ import "testing"
 // UseMemory does nothing: in-memory directories are supported only on Linux.
 func UseMemory() {}
 
+// MemoryDir returns "": in-memory directories are supported only on Linux.
+func MemoryDir(uint64) string { return "" }
+
 // Small skips the test: small file systems are mounted on Linux only.
 func Small(t testing.TB, _ int64) (dir string, resize func(bytes int64)) {
 	t.Skip("small file systems are mounted on Linux only: run it there, as root")
