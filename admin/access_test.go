@@ -48,7 +48,7 @@ var accessSpec = []struct {
 	{"change", "manage", "leader", `POST ~/backup/confirm, GET /rpc/clear, POST /rpc/clear, POST /rpc/%63lear`},
 	{"change", "manage", "node", `POST /rpc/synchronize?DB=9, POST /rpc/ulog_remove`},
 	{"role", "manage", "node", `POST ~/promote, POST ~/follow, POST ~/cluster/members, DELETE ~/cluster/members, POST ~/cluster/leader`},
-	{"secret", "", "node", `POST /replication/v1/stream, GET ~/replication/sums`},
+	{"secret", "", "node", `POST /replication/v1/stream, POST /replication/v1/rival, GET ~/replication/sums`},
 	{"secret", "", "cluster port", `POST /journal/v1/entries`},
 }
 

@@ -9,12 +9,12 @@ import (
 	"qserver/storage/replica"
 )
 
-// addressesHeader carries Slave.Addresses, separated by commas. 1.9 neither sends nor reads it.
+// addressesHeader carries Slave.Addresses, separated by commas.
 const addressesHeader = "Qserver-Addresses"
 
 // Limits on what a master stores of addressesHeader.
 const (
-	maxSlaveAddresses = 8
+	MaxSlaveAddresses = 8
 	maxAddressBytes   = 260
 )
 
@@ -40,7 +40,7 @@ func contactOf(slaveHello *hello, remoteAddress string) replica.Contact {
 		}
 	}
 
-	addresses = addresses[:min(len(addresses), maxSlaveAddresses)]
+	addresses = addresses[:min(len(addresses), MaxSlaveAddresses)]
 	return replica.Contact{Node: hex.EncodeToString(slaveHello.node[:]), Addresses: strings.Join(addresses, ",")}
 }
 

@@ -719,8 +719,8 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, unreadable, growing, expired_early, expired, overdue, held, dead, paused, disk, slow_disk, memory, out_of_memory, damaged, connections, follower, certificate, clock, reload, differs, unencrypted, leader_changes, batch_memory, callbacks_waiting]}
-        cause: {type: string, description: "of a disk problem: files_removed or unwritable. Of a follower problem: snapshot (its leader or master cannot create one) or faulty (it responds, but does not work)"}
+        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, unreadable, growing, expired_early, expired, overdue, held, dead, paused, disk, slow_disk, memory, out_of_memory, damaged, connections, follower, pair, certificate, clock, reload, differs, unencrypted, leader_changes, batch_memory, callbacks_waiting]}
+        cause: {type: string, description: "of a disk problem: files_removed or unwritable. Of a follower problem: snapshot (its leader or master cannot create one) or faulty (it responds, but does not work). Of a pair problem: no_master, two_masters or stranded (the slave has records that its master lacks)"}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
         queue_escaped: {type: string}

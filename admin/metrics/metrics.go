@@ -56,6 +56,8 @@ type Options struct {
 	Master    func() (Replica, bool) // how far this server is behind its master; false: it has none
 	HasLeader func() bool            // some server leads the cluster; nil: there is no cluster
 
+	PairProblem func() (cause string) // of this server's master/slave pair; "" if there is none
+
 	JobLog func() joblog.Stats
 
 	ClockOffsets func() map[string]time.Duration // how far the clocks of slaves and cluster nodes are ahead, by name

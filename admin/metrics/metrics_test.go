@@ -95,6 +95,7 @@ func full(t *testing.T) metrics.Options {
 		},
 		LastBackup:      func() time.Time { return time.Unix(1e9, 0) },
 		ReloadFailure:   func() error { return nil },
+		PairProblem:     func() string { return "no_master" },
 		DiskSlow:        func() bool { return false },
 		LeaderChanges:   func() (all, unplanned int64) { return 5, 3 },
 		HTTPConnections: func() int64 { return 2 },

@@ -315,6 +315,14 @@ func (s server) collectReplication(metrics emitter) {
 		}
 	}
 
+	if s.PairProblem != nil {
+		if cause := s.PairProblem(); cause != "" {
+			metrics.number("qserver_pair_problem",
+				"1 while this server's pair has no master, two masters, or jobs that only the slave has. Otherwise absent.",
+				gauge, 1, "cause", cause)
+		}
+	}
+
 	if s.Master == nil {
 		return
 	}

@@ -60,6 +60,7 @@ var Table = []Route{
 
 	// Replication and cluster. The cluster's handlers pass changes to the leader themselves.
 	{post, "/replication/v1/stream", Mounted, 0, ShowsMessages | SecretOnly, ""},
+	{post, "/replication/v1/rival", Mounted, 0, SecretOnly, ""},
 	{post, "/journal/v1/entries", Journal, 0, Mutates | SecretOnly, ""},
 	{get, "/api/v1/replication/sums", Mounted, 0, SecretOnly, ""},
 	{get, "/api/v1/replication", Mounted, access.Count, 0, ""},

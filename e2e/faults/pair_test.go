@@ -198,7 +198,7 @@ func switchOver(faultyHost string) func(*trial) {
 			p.verify(p.master)
 		case cli.ExitUnavailable:
 			tr.awaitRestart()
-			p.verify(p.finishSwitchover())
+			p.verify(p.finishSwitchover(faultyHost))
 		default:
 			tr.t.Fatalf("qserver follow: status %d does not say which server is the master", outcome.status)
 		}
@@ -207,10 +207,11 @@ func switchOver(faultyHost string) func(*trial) {
 
 // finishSwitchover does what the manual advises if the outcome of a switchover is unknown, and returns the master.
 // There may be none at first, because a master that cannot tell whether it was replaced must stay read-only.
-func (p pair) finishSwitchover() *server {
+// After a restart, it takes over by itself from a slave that still follows it.
+func (p pair) finishSwitchover(restartedHost string) *server {
 	p.tr.t.Helper()
 
-	if !p.master.isMaster() && !p.slave.isMaster() {
+	if restartedHost == "slave" && !p.master.isMaster() && !p.slave.isMaster() {
 		p.tr.mustRun("promote", "-force", "-admin", p.slave.HTTP)
 	}
 

@@ -433,6 +433,15 @@ var drills = map[string]func(*drill){
 		}
 		d.fires()
 	},
+	"PairBroken": func(d *drill) {
+		slave := d.pair()
+		d.Stop()
+		d.Args = append(d.Args, "-mhost", slave.HTTP)
+		d.Start()
+		d.check("qserver status", "warning +there is no master")
+		d.fires()
+		d.do(d.quoted("qserver promote -force"))
+	},
 	"ReplicaGone": func(d *drill) {
 		slave := d.pair()
 		slave.Kill()

@@ -167,7 +167,7 @@ func testPromote(t testing.TB) {
 	out := harness.MustRun(t, "promote", "-force", "-admin", slaveAdmin)
 	enqueueRange(t, slave.Addr, "jobs", 1001, 1001)
 	target(t, "from the command to the first stored message", time.Since(begin), time.Second)
-	if !strings.Contains(out, "in epoch 2; it was a slave of 127.0.0.1:"+harness.PortOf(masterAdmin)) {
+	if !strings.Contains(out, "; it was a slave of 127.0.0.1:"+harness.PortOf(masterAdmin)) {
 		t.Errorf("promote printed %q", out)
 	}
 	slave.Kill()

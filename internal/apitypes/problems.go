@@ -87,6 +87,7 @@ const (
 	ProblemCorruptData = "damaged"
 	ProblemConnections = "connections"
 	ProblemFollower    = "follower"
+	ProblemPair        = "pair"
 	ProblemCertificate = "certificate"
 	ProblemClock       = "clock"
 	ProblemReload      = "reload"
@@ -118,4 +119,7 @@ const (
 	CauseUnwritable   = "unwritable"    // ProblemDisk: the store refuses writes for another reason
 	CauseSnapshot     = "snapshot"      // ProblemFollower: its leader or master cannot create a snapshot for it
 	CauseFaulty       = "faulty"        // ProblemFollower: that server responds, but does not work
+	CauseNoMaster     = "no_master"     // ProblemPair: the two servers follow each other
+	CauseTwoMasters   = "two_masters"   // ProblemPair: both accept jobs
+	CauseStranded     = "stranded"      // ProblemPair: the slave has records that its master lacks
 )

@@ -212,6 +212,14 @@ groups:
           description: 'Look for a lack of CPU time, slow disks and gaps in the network, or set -cluster-timeout to 2s or more.'
           runbook: docs/alerts.md#qserverleaderchanges
 
+      - alert: QserverPairBroken
+        expr: qserver_pair_problem == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The pair of qserver at {{ $labels.instance }} needs an operator: {{ $labels.cause }}'
+          runbook: docs/alerts.md#qserverpairbroken
+
       - alert: QserverReplicaGone
         expr: qserver_replica_connected == 0 or qserver_master_connected == 0
         for: 5m

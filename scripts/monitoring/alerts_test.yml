@@ -959,6 +959,21 @@ tests:
               runbook: 'docs/alerts.md#qserverleaderchanges'
       - {eval_time: 33m, alertname: QserverLeaderChanges}
 
+  - name: one pair has no master during a swap, and the other keeps two
+    interval: 1m
+    input_series:
+      - {series: 'qserver_pair_problem{instance="a", cause="no_master"}', values: '1 stale'}
+      - {series: 'qserver_pair_problem{instance="c", cause="two_masters"}', values: '1x3 stale'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: QserverPairBroken
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: c, cause: two_masters}
+            exp_annotations:
+              summary: 'The pair of qserver at c needs an operator: two_masters'
+              runbook: 'docs/alerts.md#qserverpairbroken'
+      - {eval_time: 5m, alertname: QserverPairBroken}
+
   - name: a relay is stuck, then down, then healthy, and then loses its pod
     interval: 1m
     input_series:

@@ -16,6 +16,7 @@ const (
 	logDir        = "ulog"           // the update log's segments: see package ulog
 	slavesFile    = "slaves"         // the log position retained for each slave: see package replica
 	roleFile      = "role"           // see Role
+	partnersFile  = "partners"       // the servers that this one has replicated with: see package pair
 	incomingDir   = "incoming"       // a snapshot being received
 	outgoingDir   = "outgoing"       // snapshots being sent, and other temporary files; deleted on every start
 	discardMarker = "discarded"      // marks a Discard in progress, which the next start completes after a crash
@@ -67,6 +68,9 @@ func IncomingTree(dir string) string { return filepath.Join(dir, incomingDir, tr
 
 // RolePath returns the file that stores the Role.
 func RolePath(dir string) string { return filepath.Join(dir, roleFile) }
+
+// PartnersPath returns the file that lists the servers that this one has replicated with.
+func PartnersPath(dir string) string { return filepath.Join(dir, partnersFile) }
 
 // RemoveRole durably deletes the stored role, if any, so that the command-line flags apply again.
 func RemoveRole(dir string) error { return removeRole(dir, ulog.OS{}) }

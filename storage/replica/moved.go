@@ -34,6 +34,18 @@ func (r *Retention) ForgetMoved(elsewhere func() []string) {
 	}
 }
 
+// ForgetAll removes all disconnected slaves, as when they belong to the directory that this one was copied from. The
+// change is saved at once, so ForgetAll may block on the disk.
+func (r *Retention) ForgetAll() {
+	for _, slave := range r.Slaves() {
+		r.forget(slave)
+	}
+
+	if err := r.Save(); err != nil {
+		r.logger.Warn("cannot write the file of known slaves; will retry", "err", err)
+	}
+}
+
 // forget removes a slave that has moved to another master, and reports whether it did. slave is an earlier copy of its
 // entry. A slave that has reconnected here since then is kept, or both masters might forget it.
 func (r *Retention) forget(slave Retained) bool {

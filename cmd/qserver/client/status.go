@@ -220,6 +220,10 @@ func isHealthySlave(status *apitypes.Status, response json.RawMessage) bool {
 		return false
 	}
 
+	if slices.ContainsFunc(status.Warnings, func(text string) bool { return strings.HasPrefix(text, wording.NoMaster) }) {
+		return false
+	}
+
 	readOnly := storage.ReadOnlyError{Master: peers.Master.Address}
 	return peers.Master.State == "following" && peers.Master.Error == "" && status.Reason == readOnly.Error()
 }

@@ -18,6 +18,7 @@ import (
 	"qserver/internal/fspath"
 	"qserver/internal/shell"
 	"qserver/replication"
+	"qserver/replication/pair"
 	"qserver/storage/datadir"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
@@ -150,7 +151,24 @@ func rejoinDir(
 
 // saveNewMaster makes a server that starts on dir without -mhost follow master. It replaces any saved promotion.
 func saveNewMaster(dir, master string) error {
+	if err := keepPartners(dir); err != nil {
+		return err
+	}
 	return datadir.WriteRole(dir, datadir.Role{Master: master})
+}
+
+// keepPartners records that dir belongs to its pair at its present path. If it has moved, and gets another port too, it
+// would otherwise count as a copy, and follow nobody.
+func keepPartners(dir string) error {
+	partners, found, err := pair.ReadPartners(datadir.PartnersPath(dir))
+	if err != nil || !found {
+		return err
+	}
+
+	if partners.Home.Path, err = filepath.Abs(dir); err != nil {
+		return err
+	}
+	return datadir.WriteFile(datadir.PartnersPath(dir), partners.Encode())
 }
 
 const startAdvice = "Start the server. It follows the new master, unless its -mhost names another.\n"

@@ -117,7 +117,7 @@ func (s *instance) checkSwitchoverFinished(ctx context.Context, address string, 
 	}
 
 	wasPromoted := err == nil && peer.Epoch > epoch
-	if epoch == s.replica.unfinishedEpoch && !wasPromoted {
+	if epoch == s.replica.unfinishedEpoch.Load() && !wasPromoted {
 		return fmt.Errorf("%w: %s is not known to have been promoted. %s",
 			unknownOutcome(http.StatusBadGateway), address, switchoverAdvice(address))
 	}
@@ -286,7 +286,7 @@ func (s *instance) promotePeer(
 		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
-	s.replica.unfinishedEpoch = ownEpoch
+	s.replica.unfinishedEpoch.Store(ownEpoch)
 	s.startFollowing(address) // as it would after a restart
 	return 0, fmt.Errorf("%w: %s has all records, but may or may not have been promoted: %v. %s",
 		unknownOutcome(http.StatusBadGateway), address, promoteErr, switchoverAdvice(address))

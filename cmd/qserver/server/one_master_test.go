@@ -255,7 +255,7 @@ func TestPromotionBesideLiveMaster(t *testing.T) {
 	master, slave := startPair(t)
 
 	_, err := slave.promote(false /* force */)
-	for _, advice := range []string{"qserver follow", "makes the old master read-only", "to detach this server"} {
+	for _, advice := range []string{"qserver follow", "makes its master " + master.address + " read-only", "to detach this server"} {
 		wantFailure(t, err, cli.ExitNotDone, advice)
 	}
 	master.wantMaster()
@@ -327,22 +327,17 @@ func TestSlaveRestartsWithoutMhost(t *testing.T) {
 
 func TestMasterStartsWithoutItsSlave(t *testing.T) {
 	t.Parallel()
-	for name, atSlavesAddress := range map[string]func(slave, oldCopy *host){
-		"nothing":             func(_, _ *host) {},
-		"silence":             func(slave, _ *host) { hang(slave.t, slave.address) },
-		"another master":      func(slave, _ *host) { slave.dir = slave.t.TempDir(); slave.start() },
-		"a promoted old copy": func(slave, oldCopy *host) { slave.dir = oldCopy.dir; slave.start().wantMaster() },
+	for name, atSlavesAddress := range map[string]func(slave *host){
+		"nothing":        func(*host) {},
+		"silence":        func(slave *host) { hang(slave.t, slave.address) },
+		"another master": func(slave *host) { slave.dir = slave.t.TempDir(); slave.start() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			master, slave := startPair(t)
-			slave.Stop()
-			oldCopy := slave.copy()
-			must(t, master.enqueue("after the copy"))
-			slave.follow(master.address)
 			master.Stop()
 			slave.Stop()
 
-			atSlavesAddress(slave, oldCopy)
+			atSlavesAddress(slave)
 			master.start().wantMaster()
 		})
 	}

@@ -12,34 +12,40 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/replication"
+	"qserver/replication/pair"
 	"qserver/storage"
 )
 
 // A master can learn of a promotion only if it reaches its slave's HTTP port. So the slave announces where that is, and
 // the master tries it while the slave is still connected, in order to report a mistake before it matters.
 
-// ownAddresses returns the addresses that this server announces as a slave. See replication.Slave.Addresses.
+// ownAddresses returns the addresses that this server announces as a slave. See replication.Slave.Addresses. Names come
+// first, because they outlast the IP address of a container.
 func (s *instance) ownAddresses() (addresses []string) {
 	boundHost, port, err := net.SplitHostPort(s.AdminAddr())
 	if err != nil {
 		return nil
 	}
+	boundIP := net.ParseIP(boundHost)
 
-	hosts := []string{""}
-	if !net.ParseIP(boundHost).IsUnspecified() {
-		hosts = append(hosts, boundHost)
+	adminHost, _, _ := net.SplitHostPort(s.config.Admin)
+	names := slices.Concat([]string{hostName(s.config.Admin)}, s.config.AdminHosts)
+	hostname, _ := os.Hostname()
+	if !boundIP.IsLoopback() {
+		names = append(names, hostname)
 	}
 
 	// A certificate need not cover any IP address. The operator's names come first, as it may list many, or a wildcard.
 	if s.config.AdminTLS() {
 		certificates := s.credentials.certificates
-		adminHost, _, _ := net.SplitHostPort(s.config.Admin)
-		hostname, _ := os.Hostname()
-		for _, name := range slices.Concat(s.config.AdminHosts, []string{adminHost, hostname}, certificates.leaf().DNSNames) {
-			if !strings.Contains(name, "*") && certificates.covers(name) {
-				hosts = append(hosts, name)
-			}
-		}
+		names = slices.Concat(s.config.AdminHosts, []string{adminHost, hostname}, certificates.leaf().DNSNames)
+		names = slices.DeleteFunc(names, func(name string) bool { return !certificates.covers(name) })
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return name == "" || strings.Contains(name, "*") })
+
+	hosts := append(names[:min(len(names), replication.MaxSlaveAddresses-2)], "")
+	if !boundIP.IsUnspecified() {
+		hosts = append(hosts, boundHost)
 	}
 
 	for _, host := range hosts {
@@ -80,7 +86,8 @@ func (s *instance) checkSlavesAnswer(ctx context.Context, store *storage.Store) 
 		}
 
 		check.failures++
-		if _, check.err = s.askSlave(ctx, slave.Contact); check.err == nil {
+		partner := pair.Partner{Node: slave.Node, Addresses: slave.Addresses}
+		if _, check.err = s.askPartner(ctx, partner, replication.IdentityOf(store).History); check.err == nil {
 			check.failures = 0
 		}
 		checks[slave.Name] = check

@@ -25,6 +25,9 @@ func SlowDisk(server string, syncMS int64) string {
 // SlowDiskAdvice accompanies SlowDisk.
 const SlowDiskAdvice = "check whether it is throttled, shared or failing; see docs/alerts.md#qserverdiskslow"
 
+// NoMaster begins the warning of a server whose master follows it.
+const NoMaster = "there is no master"
+
 // LeaderChanges describes frequent changes of a cluster's leader.
 func LeaderChanges(count int) string {
 	return fmt.Sprintf("the leader has changed unexpectedly %d times in 30 minutes", count)
