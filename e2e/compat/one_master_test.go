@@ -44,4 +44,15 @@ func TestPairKeepsOneMasterAcrossRollback(t *testing.T) {
 	a.stop(syscall.SIGTERM)
 	a.start(old) // it reads the role that this release has saved
 	wantRoles(b, a)
+
+	// A failover to this release begins an epoch whose number is the time, which the previous one must accept.
+	a.restart(binary)
+	wantRoles(b, a)
+	b.stop(syscall.SIGTERM)
+	mustRun(t, binary, "promote", "-admin", a.HTTP)
+	b.start(old)
+	wantRoles(a, b)
+
+	a.restart(old)
+	wantRoles(a, b)
 }
