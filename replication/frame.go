@@ -162,7 +162,7 @@ func (f *frameReader) replaceBuffer(other []byte) { f.buf = other }
 // Intervals and timeouts of the protocol.
 const (
 	heartbeatEvery = time.Second
-	idleTimeout    = 10 * time.Second // a peer that sends nothing for this long is considered gone
+	IdleTimeout    = 10 * time.Second // a peer that sends nothing for this long is considered gone
 	stepTimeout    = 10 * time.Second // for each step of the handshake
 	searchTimeout  = 30 * time.Second // for sums, which are read from the log
 	sendTimeout    = time.Minute      // for writing one frame to a busy peer
@@ -256,7 +256,7 @@ func (c *connection) nextWithin(timeout time.Duration) (kind byte, payload []byt
 
 // nextWithIdleTimeout reads the next frame, however long that takes, unless the other side falls silent.
 func (c *connection) nextWithIdleTimeout() (kind byte, payload []byte, err error) {
-	c.source.timeout = idleTimeout
+	c.source.timeout = IdleTimeout
 	defer func() { c.source.timeout = 0 }()
 
 	return c.in.next()

@@ -283,7 +283,7 @@ func (m *Master) readAcks(store *storage.Store, slave *connectedSlave, records *
 
 // readAck reads the slave's next frame, which must acknowledge only records that store has fsynced.
 func (sl *connectedSlave) readAck(store *storage.Store) (received ack, err error) {
-	kind, payload, err := sl.conn.nextWithin(idleTimeout)
+	kind, payload, err := sl.conn.nextWithin(IdleTimeout)
 	if err != nil {
 		return received, err
 	}

@@ -25,11 +25,14 @@ type Home struct {
 // Partner is a server that this one has replicated with.
 type Partner struct {
 	SID       int    `json:"sid"`
-	Node      string `json:"node,omitempty"` // of a slave, whose address may pass to another server
-	Addresses string `json:"addresses"`      // of its HTTP port, separated by commas, best first
+	Node      string `json:"node"`      // tells it from a later server at its address; "" for a master that was never reached
+	Addresses string `json:"addresses"` // of its HTTP port, separated by commas, best first
+	IsMaster  bool   `json:"-"`         // ToAsk has taken it from Partners.Master
 }
 
-func (p Partner) isMaster() bool { return p.Node == "" }
+// IsOneServer reports whether a master has exactly one address. A list names a cluster, which is nobody's partner,
+// because its epochs say nothing about a promotion of its slave.
+func (p Partner) IsOneServer() bool { return p.Addresses != "" && !strings.Contains(p.Addresses, ",") }
 
 // StartAt records where the directory is served now. If that is another port, and also another path or another -sid,
 // the directory was copied or detached. It then forgets its pair, so that it can never affect it.
@@ -51,10 +54,10 @@ func (p *Partners) Any() bool { return p.Master.Addresses != "" || len(p.Slaves)
 // Forget removes all partners.
 func (p *Partners) Forget() { p.Master, p.Slaves = Partner{}, nil }
 
-// NoteMaster records the master that this server follows. sid is 0 if it is not known.
-func (p *Partners) NoteMaster(addresses string, sid int) {
-	if addresses != p.Master.Addresses || sid != 0 {
-		p.Master = Partner{SID: sid, Addresses: addresses}
+// NoteMaster records the master that this server follows, of which only the addresses may be known.
+func (p *Partners) NoteMaster(master Partner) {
+	if master.Addresses != p.Master.Addresses || master.Node != "" {
+		p.Master = master
 	}
 }
 
@@ -67,16 +70,17 @@ func (p *Partners) NoteSlave(slave Partner) {
 	}
 }
 
-// NoteAnswers records what the partners of a server with the given history have said.
-func (p *Partners) NoteAnswers(history string, answers []Answer) {
+// NoteAnswers records what has been answered to self.
+func (p *Partners) NoteAnswers(self Self, answers []Answer) {
 	for _, a := range answers {
-		if !a.IsPartner(history) {
+		if a.History != self.History {
 			continue
 		}
-
 		p.HighestEpoch = max(p.HighestEpoch, a.Epoch.Number)
-		if a.Asked == p.Master {
-			p.Master.SID = a.SID
+
+		// Another master at the address of the former one may be a test copy, which must not become a partner.
+		if a.Asked.IsMaster && a.Address == p.Master.Addresses && !(self.IsMaster && a.IsMaster) {
+			p.Master.SID, p.Master.Node = a.SID, a.Node
 		}
 	}
 }
@@ -98,17 +102,17 @@ func (p *Partners) ToAsk(self Self) (partners []Partner) {
 		}
 	}
 
-	// A list of addresses names a cluster, whose epochs say nothing about a promotion of its slave.
-	isPair := p.Master.Addresses != "" && !strings.Contains(p.Master.Addresses, ",")
+	master := p.Master
+	master.IsMaster = true
 	switch {
 	case self.IsStarting:
 		for address := range strings.SplitSeq(p.Master.Addresses, ",") {
-			partners = append(partners, Partner{SID: p.Master.SID, Addresses: address})
+			master.Addresses = address
+			partners = append(partners, master)
 		}
-	case self.IsMaster && isPair && isAbsent(p.Master):
-		partners = append(partners, p.Master)
-	case !self.IsMaster && isPair && (self.Master != Streaming || self.Slaves[p.Master.SID] != Down):
-		partners = append(partners, p.Master)
+	case !master.IsOneServer():
+	case self.IsMaster && isAbsent(master), !self.IsMaster && (self.Master != Streaming || self.Slaves[master.SID] != Down):
+		partners = append(partners, master)
 	}
 	return partners
 }

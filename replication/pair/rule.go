@@ -59,8 +59,8 @@ type Self struct {
 
 	// IsStarting says that this server was a slave, and is starting without a master in its flags or its role file.
 	IsStarting bool
-	// HasPartners says that its directory has a record of its pair, and is no copy. One from release 2.0 has none.
-	HasPartners bool
+	// KnowsPair says that its directory had a record of its master, which is no cluster. One from release 2.0 has none.
+	KnowsPair bool
 	// MayTakeOver says that it has no -mhost, and is not waiting for the outcome of a switchover.
 	MayTakeOver bool
 }
@@ -74,7 +74,7 @@ type Answer struct {
 
 // IsPartner reports whether the answer comes from the server that was asked, which has the given history.
 func (a *Answer) IsPartner(history string) bool {
-	return a.History == history && (a.Asked.isMaster() || a.Node == a.Asked.Node)
+	return a.History == history && a.Node == a.Asked.Node
 }
 
 // Decision says what a server must do, and what is wrong with its pair.
@@ -94,6 +94,7 @@ const (
 	Follow                 // become a slave of Decision.Address
 	TakeOver               // become the master of the pair
 	Leave                  // become a master, and forget the pair: this is a copy of a slave, or was detached
+	AskAgain               // the master has a slave with this -sid: Leave, unless that connection turns out to be dead
 )
 
 // Fault is a state of a pair that only an operator can end.
@@ -109,18 +110,19 @@ const (
 
 // Decide returns what a server must do, given the answers that its partners have just sent.
 func Decide(self Self, answers []Answer) Decision {
-	answers = slices.DeleteFunc(slices.Clone(answers), func(a Answer) bool { return a.Node == "" || a.Node == self.Node })
+	// A shared name may lead to this server itself. Its Node is not enough to tell, since a slave may begin as a copy.
+	answers = slices.DeleteFunc(slices.Clone(answers), func(a Answer) bool { return a.Node == self.Node && a.SID == self.SID })
 
 	switch {
 	case self.IsMaster:
 		return cmp.Or(yieldToLatest(self, answers), faultOfMaster(self, answers))
 	case self.IsStarting:
-		slaves := slices.DeleteFunc(slices.Clone(answers), func(a Answer) bool { return a.Asked.isMaster() })
+		slaves := slices.DeleteFunc(slices.Clone(answers), func(a Answer) bool { return a.Asked.IsMaster })
 		return cmp.Or(yieldToLatest(self, slaves), startWithoutMaster(self, answers))
 	}
 
 	for _, master := range answers {
-		if master.Asked.isMaster() {
+		if master.Asked.IsMaster && master.Node != "" {
 			return watchMaster(self, master)
 		}
 	}
@@ -143,7 +145,8 @@ func yieldToLatest(self Self, answers []Answer) (decision Decision) {
 func faultOfMaster(self Self, answers []Answer) Decision {
 	for _, a := range answers {
 		// A partner that has lost its data is a new server. Only its address and its -sid give it away.
-		if a.IsMaster && (a.IsPartner(self.History) || a.SID == a.Asked.SID) {
+		isUnreached := a.Asked.Node == "" && a.History == self.History
+		if a.IsMaster && a.Node != "" && (a.IsPartner(self.History) || isUnreached || a.SID == a.Asked.SID) {
 			return Decision{Fault: TwoMasters, Address: a.Address}
 		}
 	}
@@ -163,16 +166,17 @@ func startWithoutMaster(self Self, answers []Answer) Decision {
 	for _, master := range answers {
 		// In a chain, the master is itself a slave. After an interrupted switchover, it is this server's.
 		followsAnother := master.Master == Streaming && master.MasterSID != self.SID
-		hasMore := master.IsMaster || followsAnother || master.LSN > self.LSN
-		if !master.Asked.isMaster() || !master.IsPartner(self.History) || !hasMore {
+		hasMore := master.History == self.History && (master.IsMaster || followsAnother || master.LSN > self.LSN)
+		isRecovering := master.Node == "" && self.KnowsPair
+		if !master.Asked.IsMaster || !hasMore && !isRecovering {
 			continue
 		}
 
 		link, isListed := master.Slaves[self.SID]
 		switch {
-		case link.isConnected(): // so this is a copy of that slave
-			return Decision{Action: Leave, Address: master.Address}
-		case isListed || self.HasPartners:
+		case link.isConnected():
+			return Decision{Action: AskAgain, Address: master.Address}
+		case isListed || self.KnowsPair:
 			decision = Decision{Action: Stay, Address: master.Address}
 		case decision.Action == TakeOver:
 			decision = Decision{Action: Leave, Address: master.Address}

@@ -1,6 +1,7 @@
 package pair_test
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -233,15 +234,17 @@ func TestEverySequence(t *testing.T) {
 	for name, tt := range map[string]struct {
 		actions []action
 		skew    int64
+		nodeOfB string
 	}{
 		"with a copy":       {actions: slices.Concat(actions, copies)},
 		"with moves":        {actions: slices.Concat(actions, moves)},
+		"with one Node":     {actions: actions, nodeOfB: "A"},
 		"with a slow clock": {actions: actions, skew: -1000},
 		"with a fast clock": {actions: actions, skew: 1000},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			level := map[world]string{healthyPair(tt.skew): ""}
+			level := map[world]string{healthyPair(tt.skew, cmp.Or(tt.nodeOfB, "B")): ""}
 			seen := make(map[world]bool)
 			for range testmode.Size(6, 4) {
 				next := make(map[world]string)
@@ -274,7 +277,7 @@ func TestEverySequence(t *testing.T) {
 }
 
 func TestHealthyPairAsksNothing(t *testing.T) {
-	w := healthyPair(0)
+	w := healthyPair(0, "B")
 	for range 2 {
 		for i := range c {
 			w.servers[i].withPartners(func(p *pair.Partners) {
@@ -295,13 +298,37 @@ func TestDirectoryWithoutPartnersStartsWithoutMhost(t *testing.T) {
 		want   pair.Action
 	}{
 		"missed":    {map[int]pair.Link{2: pair.Down}, pair.Stay},
-		"connected": {map[int]pair.Link{2: pair.Streaming}, pair.Leave},
+		"connected": {map[int]pair.Link{2: pair.Streaming}, pair.AskAgain},
 		"unknown":   {map[int]pair.Link{3: pair.Down}, pair.Leave},
 	} {
 		self := pair.Self{SID: 2, Node: "B", IsStarting: true}
-		master := pair.Answer{SID: 1, Node: "A", IsMaster: true, Slaves: tt.slaves}
+		master := pair.Answer{SID: 1, Node: "A", IsMaster: true, Slaves: tt.slaves, Asked: pair.Partner{IsMaster: true}}
 		if got := pair.Decide(self, []pair.Answer{master}).Action; got != tt.want {
 			t.Errorf("%s: got the action %v, want %v", name, got, tt.want)
+		}
+	}
+}
+
+func TestRecoveringMasterIsNotDead(t *testing.T) {
+	self := pair.Self{SID: 2, Node: "B", History: "h", IsStarting: true, KnowsPair: true}
+	master := pair.Answer{SID: 1, Asked: pair.Partner{IsMaster: true}}
+	if got := pair.Decide(self, []pair.Answer{master}).Action; got != pair.Stay {
+		t.Errorf("got the action %v, want it to remain a slave", got)
+	}
+}
+
+func TestCopyAtTheFormerMastersAddressIsNoPartner(t *testing.T) {
+	self := pair.Self{SID: 2, Node: "B", History: "h", Epoch: pair.Epoch{Number: 2}, IsMaster: true}
+	for _, node := range []string{"A", ""} {
+		partners := pair.Partners{Master: pair.Partner{SID: 1, Node: node, Addresses: "a:1"}}
+		for range 2 {
+			answers := []pair.Answer{{
+				SID: 9, Node: "D", History: "h", Epoch: pair.Epoch{Number: 3}, IsMaster: true, Address: "a:1", Asked: partners.ToAsk(self)[0],
+			}}
+			partners.NoteAnswers(self, answers)
+			if got := pair.Decide(self, answers).Action; got != pair.Stay {
+				t.Errorf("the former master's node is %q: got the action %v, want it to remain the master", node, got)
+			}
 		}
 	}
 }

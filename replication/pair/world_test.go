@@ -9,7 +9,8 @@ import (
 	"qserver/replication/pair"
 )
 
-// This file simulates the servers around the real Decide and Partners. A change of role is atomic, and jobs are never acked.
+// This file simulates the servers around the real Decide and Partners. A start and a change of role are atomic, a
+// master knows exactly which records its slave has, and jobs are never acked.
 
 // The servers. A begins as the master, and B has -mhost A. C is a copy of either.
 const (
@@ -122,12 +123,14 @@ type world struct {
 	wasEmptied bool
 }
 
-func healthyPair(skew int64) world {
+// healthyPair returns the first state. nodeOfB is "A" if B has begun as a copy of A's directory.
+func healthyPair(skew int64, nodeOfB string) world {
 	w := world{now: 2000, skew: skew, chosen: a}
 	for i, name := range addresses[:c] {
 		w.servers[i] = server{exists: true, mhost: i == b, node: name, follows: nobody, home: pair.Home{Port: "1", Path: name, SID: i + 1}}
 		w.start(i)
 	}
+	w.servers[b].node = nodeOfB
 	w.settle()
 	return w
 }
@@ -173,12 +176,16 @@ func (w *world) status(i int) pair.Status {
 	return status
 }
 
+func (w *world) partner(i int) pair.Partner {
+	return pair.Partner{SID: w.servers[i].home.SID, Node: w.servers[i].node, Addresses: addresses[i]}
+}
+
 func (w *world) decide(i int, isStarting bool) (decision pair.Decision) {
 	s := &w.servers[i]
-	self := pair.Self{Status: w.status(i), IsStarting: isStarting, HasPartners: true, MayTakeOver: !s.mhost}
+	self := pair.Self{Status: w.status(i), IsStarting: isStarting, KnowsPair: true, MayTakeOver: !s.mhost}
 	s.withPartners(func(p *pair.Partners) {
 		if s.follows != nobody {
-			p.NoteMaster(addresses[s.follows], 0)
+			p.NoteMaster(pair.Partner{Addresses: addresses[s.follows]})
 		}
 
 		var answers []pair.Answer
@@ -187,7 +194,7 @@ func (w *world) decide(i int, isStarting bool) (decision pair.Decision) {
 				answers = append(answers, pair.Answer{Status: w.status(j), Address: partner.Addresses, Asked: partner})
 			}
 		}
-		p.NoteAnswers(self.History, answers)
+		p.NoteAnswers(self, answers)
 		decision = pair.Decide(self, answers)
 	})
 	return decision
@@ -199,7 +206,7 @@ func (w *world) carryOut(i int, decision pair.Decision) {
 	case pair.Follow:
 		s.follows = slices.Index(addresses, decision.Address)
 		s.saveRole(s.follows)
-	case pair.Leave:
+	case pair.Leave, pair.AskAgain:
 		s.withPartners((*pair.Partners).Forget)
 		fallthrough
 	case pair.TakeOver:
@@ -243,7 +250,7 @@ func (w *world) start(i int) {
 	switch {
 	case wanted != nobody:
 		s.follows = wanted
-		s.withPartners(func(p *pair.Partners) { p.NoteMaster(addresses[wanted], 0) })
+		s.withPartners(func(p *pair.Partners) { p.NoteMaster(pair.Partner{Addresses: addresses[wanted]}) })
 	case s.log == "":
 		s.log, s.follows = log(s.node[:1]), nobody
 	case hasLeft && s.follows != nobody:
@@ -273,10 +280,8 @@ func (w *world) settle() bool {
 			if w.link(i) == pair.Streaming {
 				master := &w.servers[s.follows]
 				s.log, s.retains, master.retains = master.log, false, true
-				s.withPartners(func(p *pair.Partners) { p.NoteMaster(addresses[s.follows], master.home.SID) })
-				master.withPartners(func(p *pair.Partners) {
-					p.NoteSlave(pair.Partner{SID: s.home.SID, Node: s.node, Addresses: addresses[i]})
-				})
+				s.withPartners(func(p *pair.Partners) { p.NoteMaster(w.partner(s.follows)) })
+				master.withPartners(func(p *pair.Partners) { p.NoteSlave(w.partner(i)) })
 			}
 			if s.up {
 				w.carryOut(i, w.decide(i, false /* isStarting */))

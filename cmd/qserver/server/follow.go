@@ -127,7 +127,7 @@ func (s *instance) checkSwitchoverFinished(ctx context.Context, address string, 
 // switchoverAdvice says how to finish or abandon a switchover to the server at address, if its outcome is unknown.
 func switchoverAdvice(address string) string {
 	return fmt.Sprintf("This server is now its slave, and accepts no writes."+
-		" When %s is reachable, run qserver promote -force on it unless it accepts writes."+
+		" When %s is reachable, run qserver promote -force on it unless either server accepts writes."+
 		" Or stop it, and run that command on this server", address)
 }
 

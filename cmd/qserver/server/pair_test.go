@@ -6,12 +6,15 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
 	"qserver/replication"
 	"qserver/storage/datadir"
+	"qserver/storage/queue"
 )
 
 // awaitMaster waits until the host has become a master.
@@ -176,4 +179,47 @@ func TestFailoverChangesTheSlavesIPAddress(t *testing.T) {
 	slave.address = "localhost:" + port
 	slave.start().wantMaster()
 	master.start().wantSlaveOf(slave)
+}
+
+// Once the log is too short for checksums, only the epochs keep a snapshot from replacing the loser's jobs.
+func TestEpochsShowTheRecordsOfAnEarlierPromotion(t *testing.T) {
+	first, second := startPair(t)
+	stopSlave(first, second)
+	for range 20 {
+		must(t, first.enqueue("only on the first"))
+	}
+	first.Stop()
+	second.start().wantMaster()
+	first.start().wantSlaveOf(second)
+	first.forcePromotion()
+	second.awaitSlaveOf(first)
+
+	statusOf := func(h *host) (epochs []queue.Epoch, lsn uint64) {
+		var status struct {
+			LSN    uint64
+			Epochs []apitypes.Epoch
+		}
+		must(t, askServer(t, h.Server, http.MethodGet, replication.StatusPath, &status))
+		for _, epoch := range status.Epochs {
+			epochs = append(epochs, queue.Epoch{Number: epoch.Number, LSN: epoch.LSN})
+		}
+		return epochs, status.LSN
+	}
+	winner, _ := statusOf(first)
+	loser, lsn := statusOf(second)
+	if _, got := replication.OwnRecords(winner, loser, lsn); got != loser[0].LSN-1 {
+		t.Errorf("the epochs %v and %v agree up to record %d, want %d", winner, loser, got, loser[0].LSN-1)
+	}
+}
+
+func TestSlaveWhoseOldConnectionLingersIsNoCopy(t *testing.T) {
+	master, slave := startPair(t)
+	slave.Stop()
+
+	// The master cannot tell a twin from the connection of a host that has crashed.
+	twin := slave.copy().follow(master.address)
+	var stopping sync.WaitGroup
+	defer stopping.Wait()
+	stopping.Go(func() { time.Sleep(1500 * time.Millisecond); twin.Stop() })
+	slave.start().wantSlaveOf(master)
 }

@@ -28,8 +28,8 @@ const pairTimeout = 2 * time.Second
 // partners holds the pair.Partners of a data directory, and the state of their file.
 type partners struct {
 	// Only the start uses these.
-	hadFile bool
-	hasLeft bool // the directory was copied or detached, and forgets its pair
+	knowsPair bool // see pair.Self
+	hasLeft   bool // the directory was copied or detached, and forgets its pair
 
 	saved []byte // the file's content; guarded by replica.changeMu once role changes are possible
 
@@ -44,15 +44,14 @@ func (s *instance) loadPartners() error {
 	}
 
 	p := &s.partners
-	var err error
-	if p.known, p.hadFile, err = pair.ReadPartners(datadir.PartnersPath(s.dataDir)); err != nil {
+	was, found, err := pair.ReadPartners(datadir.PartnersPath(s.dataDir))
+	if err != nil {
 		return err
 	}
-	if p.hadFile {
-		p.saved = p.known.Encode()
+	if found {
+		p.known, p.saved, p.knowsPair = was, was.Encode(), was.Master.IsOneServer()
 	}
 
-	was := p.known
 	_, port, _ := net.SplitHostPort(s.config.Admin)
 	p.hasLeft = p.known.StartAt(pair.Home{Port: port, Path: s.dataDir, SID: s.config.SID})
 	if p.hasLeft && was.Any() {
@@ -77,17 +76,17 @@ func (p *partners) failoverEpoch() (number uint64) {
 
 // notePartners adds the store's master and slaves to the partners.
 func (s *instance) notePartners(store *storage.Store) {
-	master := store.Master()
+	master := pair.Partner{Addresses: store.Master()}
 	slaves := store.Retention().Slaves()
 
-	var masterSID int
-	if slave := s.replica.currentSlave(); slave != nil && slave.Address == master {
-		masterSID = slave.Status().SID
+	if slave := s.replica.currentSlave(); slave != nil && slave.Address == master.Addresses {
+		link := slave.Status()
+		master.SID, master.Node = link.SID, link.Node
 	}
 
 	s.partners.update(func(known *pair.Partners) {
-		if master != noMaster {
-			known.NoteMaster(master, masterSID)
+		if master.Addresses != noMaster {
+			known.NoteMaster(master)
 		}
 		for _, slave := range slaves {
 			if sid, err := strconv.Atoi(slave.Name); err == nil && slave.Addresses != "" {
@@ -126,7 +125,7 @@ func (s *instance) askPartners(ctx context.Context, self pair.Self) []pair.Answe
 	asking.Wait()
 
 	answers := slices.Concat(byPartner...)
-	s.partners.update(func(known *pair.Partners) { known.NoteAnswers(self.History, answers) })
+	s.partners.update(func(known *pair.Partners) { known.NoteAnswers(self, answers) })
 	return answers
 }
 

@@ -19,8 +19,7 @@ import (
 // A master can learn of a promotion only if it reaches its slave's HTTP port. So the slave announces where that is, and
 // the master tries it while the slave is still connected, in order to report a mistake before it matters.
 
-// ownAddresses returns the addresses that this server announces as a slave. See replication.Slave.Addresses. Names come
-// first, because they outlast the IP address of a container.
+// ownAddresses returns the addresses that this server announces as a slave. See replication.Slave.Addresses.
 func (s *instance) ownAddresses() (addresses []string) {
 	boundHost, port, err := net.SplitHostPort(s.AdminAddr())
 	if err != nil {
@@ -28,27 +27,28 @@ func (s *instance) ownAddresses() (addresses []string) {
 	}
 	boundIP := net.ParseIP(boundHost)
 
+	// The operator's names come first, because they outlast the IP address of a container. Its own host name may not.
 	adminHost, _, _ := net.SplitHostPort(s.config.Admin)
-	names := slices.Concat([]string{hostName(s.config.Admin)}, s.config.AdminHosts)
-	hostname, _ := os.Hostname()
-	if !boundIP.IsLoopback() {
-		names = append(names, hostname)
+	chosen := append(slices.Clone(s.config.AdminHosts), adminHost)
+	var others []string
+	if hostname, _ := os.Hostname(); !boundIP.IsLoopback() || s.config.AdminTLS() {
+		others = append(others, hostname)
+	}
+	if s.config.AdminTLS() { // a certificate need not cover any IP address
+		others = append(others, s.credentials.certificates.leaf().DNSNames...)
 	}
 
-	// A certificate need not cover any IP address. The operator's names come first, as it may list many, or a wildcard.
-	if s.config.AdminTLS() {
-		certificates := s.credentials.certificates
-		names = slices.Concat(s.config.AdminHosts, []string{adminHost, hostname}, certificates.leaf().DNSNames)
-		names = slices.DeleteFunc(names, func(name string) bool { return !certificates.covers(name) })
+	isUseless := func(name string) bool {
+		return name == "" || strings.Contains(name, "*") || net.ParseIP(name).IsUnspecified() ||
+			s.config.AdminTLS() && !s.credentials.certificates.covers(name)
 	}
-	names = slices.DeleteFunc(names, func(name string) bool { return name == "" || strings.Contains(name, "*") })
+	chosen = slices.DeleteFunc(chosen, isUseless)
 
-	hosts := append(names[:min(len(names), replication.MaxSlaveAddresses-2)], "")
+	hosts := append(chosen[:min(len(chosen), replication.MaxSlaveAddresses/2)], "")
 	if !boundIP.IsUnspecified() {
 		hosts = append(hosts, boundHost)
 	}
-
-	for _, host := range hosts {
+	for _, host := range append(hosts, slices.DeleteFunc(others, isUseless)...) {
 		addresses = append(addresses, net.JoinHostPort(host, port))
 	}
 	return addresses
