@@ -78,8 +78,8 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 		"the server's memcached port, such as qserver://q1,q2,q3 for a cluster (default QSERVER_URL, or "+
 			"127.0.0.1:11211)")
 	flags.BoolVar(&options.newline, "newline",
-		`add a line end to a body that lacks one, as those of put -lines do; a shell script that uses "read" `+
-			"starts only with -newline or -newline=false")
+		`add a line end to a body that lacks one, as those of put -lines do; a shell script that would skip it, `+
+			`as "while read" does, starts only with -newline or -newline=false`)
 	flags.Func("log-format", "text|json", "",
 		"json also logs each line of the command's standard error as a record (default QSERVER_LOG_FORMAT, or "+
 			"text)", options.logFormat.set)
@@ -169,9 +169,9 @@ func runWorker(
 		return err
 	}
 
-	if !options.newlineSet && jobcommand.UsesShellRead(options.command) {
-		return cli.UsageError(`work: the script uses "read", which skips a body without a line end, ` +
-			"so that its job would be acknowledged without running: " +
+	if !options.newlineSet && jobcommand.SkipsUnendedLine(options.command) {
+		return cli.UsageError(`work: the script skips a body without a line end, because "read" fails on it, ` +
+			"so its job would be acknowledged without running: " +
 			"pass -newline to add the line end, or -newline=false to leave bodies as they are")
 	}
 

@@ -379,7 +379,7 @@ func TestWorkRefusesToStart(t *testing.T) {
 		{"work mail -admin host:1 -- true", "-url", cli.ExitUsage},
 		{"work mail -concurrency 0 -- true", "-concurrency", cli.ExitUsage},
 		{"work mail -url http://host -- true", "URL", cli.ExitUsage},
-		{"work mail -- sh -c read", "pass -newline", cli.ExitUsage},
+		{"work mail -- sh -c read||break", "pass -newline", cli.ExitUsage},
 		{"work mail -- ./missing", `cannot start "./missing": no such file`, cli.ExitNoInput},
 	} {
 		err := run(t.Context(), strings.Fields(tt.args), environ, io.Discard, io.Discard)
