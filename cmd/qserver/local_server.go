@@ -36,16 +36,16 @@ func defaultConfigFile(environ []string, systemFile string) string {
 func onLocalServer(commands ...cli.Command) []cli.Command {
 	for i, command := range commands {
 		commands[i].Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-			if command.Name == "put" && ignoresWorkerURL(args, environ) {
-				fmt.Fprintln(stderr, "warning: put ignores the server, login and prefix in the worker's QSERVER_URL; "+
-					"pass -follow-up to use them, or select a server with -admin")
-			}
-
-			environ, err := withLocalServer(args, environ, systemConfigFile)
+			local, err := withLocalServer(args, environ, systemConfigFile)
 			if err != nil {
 				return err
 			}
-			return command.Run(remote.WithNotes(ctx, stderr), args, environ, stdout, stderr)
+
+			if fileNamesServer := len(local) > len(environ); fileNamesServer && command.Name == "put" && workerHasURL(environ) {
+				fmt.Fprintln(stderr, "warning: put uses the server of the configuration file, not the worker's QSERVER_URL; "+
+					"pass -follow-up to use the URL, or select a server with -admin")
+			}
+			return command.Run(remote.WithNotes(ctx, stderr), args, local, stdout, stderr)
 		}
 	}
 	return commands
@@ -63,7 +63,14 @@ func withLocalServer(args, environ []string, systemFile string) ([]string, error
 		return nil, settingsError(fmt.Errorf("%w; correct it, or choose a server with -admin", err))
 	}
 
-	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+cfg.Admin)
+	// The packages and the image install a system file on every host, also where no server runs. As long as it leads only
+	// to the default address, it must not override QSERVER_URL.
+	address := remote.Reachable(cfg.Admin)
+	if cli.Getenv(environ, "QSERVER_CONFIG") == "" && address == remote.DefaultAddress && !cfg.AdminTLS() {
+		return environ, nil
+	}
+
+	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+address)
 	if cfg.AdminTLS() {
 		ownCertificate := cmp.Or(cfg.TLSCert, cfg.TLSIssuerCert)
 		caFile := cmp.Or(cfg.AdminCA, ownCertificate)
@@ -85,11 +92,9 @@ func isFollowUp(args []string) bool {
 	return hasFlag(args, "follow-up") && !slices.Contains(args, "-follow-up=false")
 }
 
-// ignoresWorkerURL reports whether a command would use the default server inside a job whose worker was given a URL.
-func ignoresWorkerURL(args, environ []string) bool {
-	inJob := cli.Getenv(environ, "QSERVER_JOB_ID") != ""
-	workerHasURL := cli.Getenv(environ, "QSERVER_URL") != ""
-	return inJob && workerHasURL && usesDefaultServer(args, environ)
+// workerHasURL reports whether a command runs inside a job whose worker was given a URL.
+func workerHasURL(environ []string) bool {
+	return cli.Getenv(environ, "QSERVER_JOB_ID") != "" && cli.Getenv(environ, "QSERVER_URL") != ""
 }
 
 // hasFlag reports whether args contains one of the named flags before any "--".

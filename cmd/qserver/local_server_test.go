@@ -24,18 +24,23 @@ func TestLocalServer(t *testing.T) {
 	writeText(t, "tls", "admin: :1\ntls-cert: /cert\ntls-ports: both\nmisspelt: 1\n")
 	writeText(t, "plain", "admin: :2\ntls-cert: /cert\nadmin-ca: /ca\n")
 	writeText(t, "broken", "admin: 3\n")
+	writeText(t, "package", "admin: 127.0.0.1:1978\n")
+	writeText(t, "image", "admin: 0.0.0.0:1978\n")
 	for _, tt := range []struct{ system, environ, args, want string }{
 		{"none", "", "", " "},
-		{"tls", "", "", ":1 /cert"},
-		{"tls", "QSERVER_ADMIN_CA=/mine", "", ":1 /mine"},
-		{"tls", "QSERVER_CONFIG=plain", "", ":2 "},
-		{"plain", "QSERVER_TLS_PORTS=both QSERVER_MEMORY=invalid", "", ":2 /ca"},
-		{"tls", "QSERVER_TLS_CERT=/other", "", ":1 /other"},
-		{"tls", "QSERVER_TLS_PORTS=listen", "", ":1 "},
+		{"package", "", "", " "}, // so that QSERVER_URL applies
+		{"image", "", "", " "},
+		{"none", "QSERVER_CONFIG=image", "", "127.0.0.1:1978 "},
+		{"tls", "", "", "127.0.0.1:1 /cert"},
+		{"tls", "QSERVER_ADMIN_CA=/mine", "", "127.0.0.1:1 /mine"},
+		{"tls", "QSERVER_CONFIG=plain", "", "127.0.0.1:2 "},
+		{"plain", "QSERVER_TLS_PORTS=both QSERVER_MEMORY=invalid", "", "127.0.0.1:2 /ca"},
+		{"tls", "QSERVER_TLS_CERT=/other", "", "127.0.0.1:1 /other"},
+		{"tls", "QSERVER_TLS_PORTS=listen", "", "127.0.0.1:1 "},
 		{"broken", "QSERVER_CONFIG=" + os.DevNull, "", "127.0.0.1:1978 "},
 		{"tls", "QSERVER_ADMIN=:4", "", ":4 "},
 		{"tls", "", "mail --admin=:4", " "},
-		{"tls", "", "admin -- -server", ":1 /cert"},
+		{"tls", "", "admin -- -server", "127.0.0.1:1 /cert"},
 		{"broken", "", "-server prod", " "},
 		{"broken", "", "", "broken:1: admin 3: expected host:port, such as 127.0.0.1:9000; correct it, or choose a server with -admin"},
 	} {
@@ -72,8 +77,8 @@ func TestPutWarnsThatItIgnoresTheWorkersURL(t *testing.T) {
 		environ, flags string
 		want           bool
 	}{
-		{inJob, "", true},
-		{inJob + " QSERVER_CONFIG=../../packaging/qserver.yaml", "", true}, // as on every host with the package
+		{inJob, "", false},
+		{inJob + " QSERVER_CONFIG=../../packaging/qserver.yaml", "", true},
 		{inJob, "-admin q1:1978", false},
 		{inJob, "-server q1", false},
 		{inJob + " QSERVER_ADMIN=q1:1978", "", false},

@@ -46,9 +46,10 @@ func (s selfAsServer) Run() int {
 // testscript's own commands they have:
 //
 //	exits CODE PROGRAM [ARG]…   runs it to its end, which must be with CODE
-//	server NAME [ARG]…          starts qserver and waits until it is ready; $NAME_ADDR and $NAME_ADMIN are its addresses
+//	server NAME [ARG]…          starts qserver and waits until it is ready; sets $NAME_ADDR, $NAME_ADMIN and $NAME_ADMIN_PORT
 //	fifo NAME FILE [ARG]…       the same with -log FILE, a pipe that the script reads until the server closes it
-//	production [ARG]…           directs subcommands to a follower of harness.Production; sets $FOLLOWER_ADDR and $LEADER_ADMIN
+//	production [ARG]…           directs subcommands to a follower of harness.Production; sets $FOLLOWER_ADDR, $LEADER_ADMIN,
+//	                            $FOLLOWER_ADMIN_PORT and $APP_URL
 //	signal NAME SIGNAL          sends it one: TERM, INT, HUP, KILL
 //	closed NAME                 waits until the server has closed its log pipe
 //	ends NAME CODE              waits for its end, which must be with CODE; what it printed is in the file NAME.out
@@ -142,6 +143,8 @@ func cmdProduction(ts *testscript.TestScript, _ bool, args []string) {
 
 	ts.Setenv("LEADER_ADMIN", prod.Leader().HTTP)
 	ts.Setenv("FOLLOWER_ADDR", s.follower.Addr)
+	ts.Setenv("FOLLOWER_ADMIN_PORT", portOf(s.follower.HTTP))
+	ts.Setenv("APP_URL", prod.URL("app"))
 	for _, variable := range s.follower.Env() {
 		name, value, _ := strings.Cut(variable, "=")
 		ts.Setenv(name, value)
@@ -180,8 +183,11 @@ func start(ts *testscript.TestScript, name string, args []string, open func() (i
 	}
 	ts.Setenv(name+"_ADDR", c.Addr)
 	ts.Setenv(name+"_ADMIN", c.HTTP)
+	ts.Setenv(name+"_ADMIN_PORT", portOf(c.HTTP))
 	ts.Setenv(name+"_PID", strconv.Itoa(c.Cmd.Process.Pid))
 }
+
+func portOf(address string) string { return address[strings.LastIndexByte(address, ':')+1:] }
 
 func cmdSignal(ts *testscript.TestScript, _ bool, args []string) {
 	signals := map[string]os.Signal{"TERM": syscall.SIGTERM, "INT": syscall.SIGINT, "HUP": syscall.SIGHUP, "KILL": syscall.SIGKILL}

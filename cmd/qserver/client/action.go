@@ -158,7 +158,7 @@ func explainCountChange(err error) error {
 var errSkipped = errors.New("skipped")
 
 // incompleteError returns an error if an action has left out some of its messages.
-func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) error {
+func (b *bulkRequest) incompleteError(typedQueue string, action apitypes.Action) error {
 	if action.Error != "" {
 		noun := cli.Plural(int(action.Left), "message")
 		err := fmt.Errorf("%s; %d %s still %s", action.Error, action.Left, noun, b.State)
@@ -176,7 +176,7 @@ func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) erro
 	skipped := max(action.Failed, idsNotDone)
 	if skipped > 0 && !b.onlySetsGroupLimit() {
 		peekState := strings.Replace(b.State, apitypes.Waiting, "ready", 1)
-		peekCommand := commandLine("peek", queue, "-state", peekState)
+		peekCommand := commandLine("peek", typedQueue, "-state", peekState)
 		err := fmt.Errorf("%d %s %w: no longer %s, or unreadable; %s lists the remaining ones",
 			skipped, cli.Plural(int(skipped), "message"), errSkipped, b.State, peekCommand)
 		return cli.WithCode(cli.ExitNotDone, err)
@@ -264,7 +264,7 @@ func runAction(
 	signal.Notify(interrupts, cancelSignals...)
 	defer signal.Stop(interrupts)
 
-	watcher := actionWatcher{send: server.Send, progress: progress, interrupts: interrupts}
+	watcher := actionWatcher{send: server.Send, prefix: server.Prefix(), progress: progress, interrupts: interrupts}
 	err = watcher.watch(ctx, body.Do, &action)
 	return action, err
 }

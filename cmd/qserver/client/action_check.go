@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 
 	"qserver/access"
 	"qserver/cmd/qserver/cli"
@@ -16,13 +17,13 @@ import (
 )
 
 // check returns a usage error for an action that any server would refuse, so that no preview offers it.
-// TestDryRunAgreesWithTheAction compares it with the server's rules.
-func (b *bulkRequest) check(sourceQueue string) error {
+// TestDryRunAgreesWithTheAction compares it with the server's rules. prefix is what QSERVER_URL adds to a typed name.
+func (b *bulkRequest) check(sourceQueue, prefix string) error {
 	if b.Do == "purge" {
 		return nil
 	}
 
-	if err := b.checkState(sourceQueue); err != nil {
+	if err := b.checkState(sourceQueue, prefix); err != nil {
 		return err
 	}
 	if err := b.checkDestination(sourceQueue); err != nil {
@@ -45,7 +46,7 @@ func (b *bulkRequest) checkIDCount() error {
 
 // checkState returns a usage error if the action b.Do cannot apply to the messages of sourceQueue in b.State. Two
 // values stand for several states: Waiting is ready or delayed, and Live is anything but dead.
-func (b *bulkRequest) checkState(sourceQueue string) error {
+func (b *bulkRequest) checkState(sourceQueue, prefix string) error {
 	knownStates := []string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}
 	valid := slices.Contains(knownStates, b.State)
 	if b.State == apitypes.Live {
@@ -61,7 +62,7 @@ func (b *bulkRequest) checkState(sourceQueue string) error {
 		return cli.UsageError("%s: only a deletion can select ready and delayed messages together: "+
 			"use -state delayed or -state ready", b.Do)
 	case b.State == "reserved" && b.Do != "release":
-		releaseCommand := commandLine("redrive", sourceQueue, "-state", "reserved")
+		releaseCommand := commandLine("redrive", strings.TrimPrefix(sourceQueue, prefix), "-state", "reserved")
 		return cli.UsageError("a worker has these messages: release them first, with %s", releaseCommand)
 	}
 	return nil

@@ -29,7 +29,7 @@ type actionPreview struct {
 // preview finds out what a bulk action would affect, without changing anything: the number of selected messages,
 // samples of them, and whether the destination queue is new. It fails if the request is not valid.
 func (c *bulkCommand) preview(ctx context.Context, request *bulkRequest) (*actionPreview, error) {
-	if err := request.check(c.queue); err != nil {
+	if err := request.check(c.queue, c.server.Prefix()); err != nil {
 		return nil, err
 	}
 

@@ -29,7 +29,7 @@ type bulkCommand struct {
 	offer       *moveOffer // nil unless the command is a purge
 }
 
-// bulkFlags declares the flags that all bulk commands share: -yes, -dry-run and those of commonFlags. Parsing them fills
+// bulkFlags declares the flags that all bulk commands share: -yes, -dry-run and those of queueFlags. Parsing them fills
 // in the returned command, except for its queue, which the caller sets.
 func bulkFlags(command, printsJSON string, environ []string, stdout, stderr io.Writer) (*cli.Flags, *bulkCommand) {
 	flags := cli.NewFlags(command)
@@ -39,14 +39,14 @@ func bulkFlags(command, printsJSON string, environ []string, stdout, stderr io.W
 	common.BoolVar(&bulk.yes, "yes", "skip confirmation")
 	common.BoolVar(&bulk.dryRun, "dry-run", "show the selected messages and change nothing, even with -yes")
 	common.BoolVar(&bulk.asJSON, "json", printsJSON)
-	bulk.server = remote.NewServer(flags, environ)
+	bulk.server = remote.NewQueueServer(flags, environ)
 	return flags, bulk
 }
 
-// parse is cli.Parse for the flags that bulkFlags has returned with c.
+// parse is parseQueueArgs for the flags that bulkFlags has returned with c.
 func (c *bulkCommand) parse(flags *cli.Flags, args []string, operandNames ...string) ([]string, error) {
 	c.names = newNameCheck(c.server, args, c.stderr)
-	return cli.Parse(flags, args, operandNames...)
+	return parseQueueArgs(flags, c.server, args, operandNames...)
 }
 
 // skipsConfirmation reports whether the action runs without a confirmation.
@@ -131,7 +131,7 @@ func (c *bulkCommand) runDry(ctx context.Context, request *bulkRequest) error {
 	width := terminalWidth(c.stdout)
 	verdict := fold("dry run: this would "+preview.describeAction(), width)
 	_, err = fmt.Fprintln(c.stdout, preview.text(width)+verdict)
-	fmt.Fprint(c.stderr, c.offer.text(preview))
+	fmt.Fprint(c.stderr, c.offer.text(preview, c.server))
 	if preview.Count.Count == 0 {
 		request.hintWiderSearch(c.stderr)
 	}
@@ -162,7 +162,7 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, request *bulkRequest) er
 	if err := c.checkServer(ctx, request); err != nil {
 		return err
 	}
-	fmt.Fprint(c.stderr, c.offer.text(preview))
+	fmt.Fprint(c.stderr, c.offer.text(preview, c.server))
 	question := fold(preview.describeAction(), terminalWidth(c.stderr)-len("? [y/n] yes"))
 	if err := cli.Confirm(question, os.Stdin, c.stderr); err != nil {
 		return err
@@ -284,7 +284,7 @@ func (c *bulkCommand) finish(ctx context.Context, request *bulkRequest, previewe
 		c.hintRemainingMatches(ctx, request, action.Done)
 	}
 
-	if err := request.incompleteError(c.queue, action); err != nil {
+	if err := request.incompleteError(c.server.TypedName(c.queue), action); err != nil {
 		return err
 	}
 	return printErr

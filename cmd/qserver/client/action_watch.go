@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"strings"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -21,6 +22,7 @@ type actionWatcher struct {
 	send       func(ctx context.Context, method, uri string, body, answer any) error
 	progress   *cli.Progress
 	interrupts <-chan os.Signal // the first cancels the action; the second gives up waiting
+	prefix     string           // that QSERVER_URL adds to a typed name
 }
 
 // cancelLimit is how long an interrupted command tries to cancel its action.
@@ -67,7 +69,7 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 			return fmt.Errorf("%s: %w", status, err)
 		case time.Since(outageStart) >= maxOutage:
 			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with %s",
-				status, err, commandLine("redrive", action.Queue, "-stop"))
+				status, err, commandLine("redrive", strings.TrimPrefix(action.Queue, w.prefix), "-stop"))
 		default:
 			status += " (waiting for the server)"
 		}

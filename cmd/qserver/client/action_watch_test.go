@@ -46,7 +46,7 @@ func TestWatchThroughAnOutage(t *testing.T) {
 				action.Ended = true
 				return nil
 			}
-			fmt.Fprintln(&out, actionWatcher{send, cli.NewProgress(&out), interrupts}.watch(t.Context(), "redrive", &action))
+			fmt.Fprintln(&out, actionWatcher{send: send, progress: cli.NewProgress(&out), interrupts: interrupts}.watch(t.Context(), "redrive", &action))
 			if !strings.Contains(out.String(), tt.want) {
 				t.Errorf("%+v: got %s", tt, &out)
 			}

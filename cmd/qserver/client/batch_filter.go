@@ -29,6 +29,14 @@ func (b *bulkRequest) registerBatchFlag(flags *cli.Flags) {
 		})
 }
 
+// storedBatch returns the server's reference for a batch that the user has typed. Only one with a queue gets the prefix.
+func storedBatch(server *remote.Server, typed string) (string, error) {
+	if !strings.Contains(typed, ":") {
+		return typed, nil
+	}
+	return server.StoredName(typed)
+}
+
 // resolveBatchFilter replaces the reference of -batch with the batch's ID, and says so on notes. All requests of the
 // command then select the same batch, even if it finishes or its name is reused.
 func (b *bulkRequest) resolveBatchFilter(
@@ -38,8 +46,13 @@ func (b *bulkRequest) resolveBatchFilter(
 		return nil
 	}
 
+	reference, err := storedBatch(server, *b.Filter.Batch)
+	if err != nil {
+		return err
+	}
+
 	var list apitypes.MessageList
-	query := url.Values{"batch": {*b.Filter.Batch}, "limit": {"1"}, "state": {"reserved"}} // the cheapest state
+	query := url.Values{"batch": {reference}, "limit": {"1"}, "state": {"reserved"}} // the cheapest state
 	uri := withQuery(queuePath(queue, "messages"), query)
 	if err := server.Send(ctx, http.MethodGet, uri, nil, &list); err != nil {
 		return err

@@ -43,7 +43,7 @@ With NAME, the exit status is 1 if the batch has finished or was never opened. I
 
 // batches implements qserver batches, which lists unfinished batches, or shows or changes one.
 func batches(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("batches", "print JSON, as in /api/v1/batches", environ)
+	flags, server, asJSON := queueFlags("batches", "print JSON, as in /api/v1/batches", environ)
 	chosen := map[string]*bool{
 		"close": flags.Bool("close", "close the batch; it succeeds if every member is acked"),
 		"abort": flags.Bool("abort", "abort the batch; its members still run, and the callback reports a failure"),
@@ -54,13 +54,13 @@ func batches(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	}
 	yes := flags.Bool("yes", "skip confirmation")
 
-	operands, err := cli.Parse(flags, args, "[QUEUE]", "[NAME]")
+	operands, err := parseQueueArgs(flags, server, args, "[QUEUE]", "[NAME]")
 	if err != nil {
 		return err
 	}
 	actions := slices.DeleteFunc(slices.Collect(maps.Keys(chosen)), func(action string) bool { return !*chosen[action] })
 	if len(actions) == 1 && len(operands) == 1 {
-		operands = splitBatchReference(operands[0])
+		operands = splitBatchReference(operands[0], server.Prefix())
 	}
 
 	run := batchesRun{server: server, asJSON: *asJSON, screen: cli.NewScreen(stdout, environ), stderr: stderr}
@@ -83,9 +83,10 @@ func batches(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	return err
 }
 
-// splitBatchReference returns the two parts of QUEUE:NAME, or else only text. A queue's name may have colons.
-func splitBatchReference(text string) []string {
-	if colon := strings.LastIndexByte(text, ':'); colon > 0 && colon < len(text)-1 {
+// splitBatchReference returns the two parts of QUEUE:NAME, or else only text. A queue's name may have colons, also
+// in its prefix.
+func splitBatchReference(text, prefix string) []string {
+	if colon := strings.LastIndexByte(text, ':'); colon > len(prefix) && colon < len(text)-1 {
 		return []string{text[:colon], text[colon+1:]}
 	}
 	return []string{text}
@@ -124,7 +125,7 @@ func (r batchesRun) list(ctx context.Context, path, scope string) error {
 // listOrShow lists the batches of the queue named text. If it has none, text may instead be a batch's QUEUE:NAME.
 func (r batchesRun) listOrShow(ctx context.Context, text string) error {
 	path, scope := queuePath(text, "batches"), " with a callback in the queue "+cli.Quoted(text)
-	parts := splitBatchReference(text)
+	parts := splitBatchReference(text, r.server.Prefix())
 	if len(parts) == 1 {
 		return r.list(ctx, path, scope)
 	}

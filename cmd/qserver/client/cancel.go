@@ -35,14 +35,14 @@ slot are free at once, although its handler may still be running.
 
 // cancelJob implements qserver cancel, which deletes a queue's messages that have a given job key or ID.
 func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("cancel", `print JSON: {"canceled": 1}`, environ)
+	flags, server, asJSON := queueFlags("cancel", `print JSON: {"canceled": 1}`, environ)
 	running := flags.Bool("running", "also cancel a running job")
 	var ids []uint64
 	flags.Func("id", "ID", "",
 		"instead of KEY: cancel this message, whether it is waiting or running; needs the permission maintain",
 		messageIDsFlag(&ids))
 
-	operands, err := cli.Parse(flags, args, "QUEUE", "[KEY]")
+	operands, err := parseQueueArgs(flags, server, args, "QUEUE", "[KEY]")
 	if err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func cancelByID(
 	case action.Done > 0:
 		return apitypes.Canceled{Canceled: 1, Running: true}, confirmDeletion(ctx, server, runningPath)
 	case action.Error != "" || action.Failed > 0:
-		return answer, request.incompleteError(queue, action)
+		return answer, request.incompleteError(server.TypedName(queue), action)
 	}
 
 	err = fmt.Errorf("there is no waiting or running message %d in %s", id, cli.Quoted(queue))

@@ -71,7 +71,7 @@ type classReport struct {
 // classes implements qserver classes. It prints up to three tables by job class: the attempts, their change since the
 // last qserver mark and, if a queue is named, its backlog.
 func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("classes",
+	flags, server, asJSON := queueFlags("classes",
 		`print JSON, as in /api/v1/classes; with QUEUE, it also has "backlog"`, environ)
 	sort := flags.String("sort", "name|succeeded|failed|wait|run|p95|change", "name",
 		"sort key; names ascend and numbers descend")
@@ -82,7 +82,7 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	flags.Func("class", "NAME", "", "only this job class", listedNameFlag(&selected.Filter.Class))
 	selected.registerSearchFlags(flags, "only job classes whose name has TEXT as whole words")
 
-	operands, err := cli.Parse(flags, args, "[QUEUE]")
+	operands, err := parseQueueArgs(flags, server, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}
@@ -198,7 +198,8 @@ func fetchClassPages(ctx context.Context, server *remote.Server, operands []stri
 			return nil, err
 		}
 
-		report.Classes = append(report.Classes, page.Classes...)
+		isForeign := func(class apitypes.Class) bool { return !server.Covers(class.Queue) }
+		report.Classes = append(report.Classes, slices.DeleteFunc(page.Classes, isForeign)...)
 		report.ClassList = page.ClassList // the header that each page repeats: start of counting, and last deploy
 		uri = remote.NextPage(uri, page.Next)
 	}

@@ -21,8 +21,8 @@ var plainName = regexp.MustCompile(`^[\w.:/@%+,=-]+$`)
 // or if the server takes more than half a second.
 func QueueNames(ctx context.Context, words, environ []string, prefix string) (names []string) {
 	flags := cli.NewFlags("completion")
-	server := remote.NewServer(flags, environ)
-	if err := setKnownFlags(flags, words); err != nil {
+	server := remote.NewQueueServer(flags, environ)
+	if setKnownFlags(flags, words) != nil || server.FollowURL(parseApplication) != nil {
 		return nil
 	}
 
@@ -30,7 +30,7 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 	defer cancel()
 
 	const maxNames = 100
-	rows, _, err := fetchQueues(ctx, server, url.Values{"prefix": {prefix}}, maxNames)
+	rows, _, err := fetchQueues(ctx, server, url.Values{"prefix": {server.Prefix() + prefix}}, maxNames)
 	if err != nil {
 		return nil
 	}
@@ -43,7 +43,7 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 		}
 
 		if plainName.MatchString(name) {
-			names = append(names, name)
+			names = append(names, server.TypedName(name))
 		}
 	}
 	return slices.Compact(names)

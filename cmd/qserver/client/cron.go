@@ -52,16 +52,16 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		action = args[0]
 		args = args[1:]
 	}
-	flags, server, asJSON := commonFlags("cron", "print JSON, as in /api/v1/cron", environ)
+	flags, server, asJSON := queueFlags("cron", "print JSON, as in /api/v1/cron", environ)
 
 	switch action {
 	case "list":
-		if _, err := cli.Parse(flags, args); err != nil {
+		if _, err := parseQueueArgs(flags, server, args); err != nil {
 			return err
 		}
 		return listRecurringJobs(ctx, server, *asJSON, cli.NewScreen(stdout, environ))
 	case "add":
-		name, recurring, err := parseRecurringJob(flags, args)
+		name, recurring, err := parseRecurringJob(flags, server, args)
 		if err != nil {
 			return err
 		}
@@ -70,13 +70,13 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(queue)
 		return changeRecurringJob(ctx, server, action, name, recurring, *asJSON, stdout)
 	case "remove", "run", "pause", "resume":
-		operands, err := cli.Parse(flags, args, "NAME")
+		operands, err := parseQueueArgs(flags, server, args, "NAME")
 		if err != nil {
 			return err
 		}
 		return changeRecurringJob(ctx, server, action, operands[0], nil, *asJSON, stdout)
 	case "-h", "-help", "--help":
-		_, _, err := parseRecurringJob(flags, []string{action}) // add has all the flags
+		_, _, err := parseRecurringJob(flags, server, []string{action}) // add has all the flags
 		return err
 	case "":
 		return cli.UsageError("cron: ACTION is missing (qserver cron -help)")
@@ -93,7 +93,9 @@ const maxRecurringJobBody = 64 << 10
 //
 // Names and bodies may contain bytes that JSON cannot carry. The request therefore has the queue's name URL-escaped in
 // the field Escaped, and the body in the field Base64. The job's name is returned separately, for use in the URL.
-func parseRecurringJob(flags *cli.Flags, args []string) (name string, recurring *apitypes.RecurringJob, err error) {
+func parseRecurringJob(
+	flags *cli.Flags, server *remote.Server, args []string,
+) (name string, recurring *apitypes.RecurringJob, err error) {
 	flags = flags.Group("Flags for add, which requires -queue and either -body or -body-file")
 	recurring = new(apitypes.RecurringJob)
 	var ttl time.Duration
@@ -111,7 +113,7 @@ func parseRecurringJob(flags *cli.Flags, args []string) (name string, recurring 
 		"delete each message after this long (default never, or the queue's setting)",
 		value.Duration(&ttl, 0, maxDelayOrTTL))
 
-	operands, err := cli.Parse(flags, args, "NAME", "TIMES")
+	operands, err := parseQueueArgs(flags, server, args, "NAME", "TIMES")
 	if err != nil {
 		return "", nil, err
 	}
@@ -122,6 +124,9 @@ func parseRecurringJob(flags *cli.Flags, args []string) (name string, recurring 
 		return "", nil, err
 	}
 
+	if *queue, err = server.StoredQueue(*queue); err != nil {
+		return "", nil, err
+	}
 	recurring.Escaped = url.PathEscape(*queue)
 	recurring.Line = cronExpression
 	recurring.TTLMS = ttl.Milliseconds()
@@ -172,7 +177,13 @@ func changeRecurringJob(
 	ctx context.Context, server *remote.Server, action, name string, definition *apitypes.RecurringJob,
 	asJSON bool, stdout io.Writer,
 ) error {
-	raw, err := sendRecurringJobAction(ctx, server, action, name, definition)
+	// Applications that share a server must not replace or remove each other's recurring jobs.
+	stored, err := server.StoredName(name)
+	if err != nil {
+		return err
+	}
+
+	raw, err := sendRecurringJobAction(ctx, server, action, stored, definition)
 	if err != nil {
 		return err
 	}
@@ -189,7 +200,7 @@ func changeRecurringJob(
 	}
 
 	outcome := recurringJobOutcomeText(action, name, &response.RecurringJob, response.ID)
-	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), outcome)
+	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(stored), outcome)
 	return err
 }
 

@@ -33,7 +33,7 @@ Use qserver redrive QUEUE to retry them.
 
 // dead implements qserver dead, which lists dead letters, either one by one or grouped by error.
 func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("dead",
+	flags, server, asJSON := queueFlags("dead",
 		"print JSON, as in /api/v1; messages are printed one per line", environ)
 	listMessages := flags.Bool("messages", "print messages instead of error classes")
 	selected := bulkRequest{State: "dead"}
@@ -46,7 +46,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	var limit int
 	flags.Func("n", "NUMBER", "0", "maximum number of errors or messages; 0 for all", cli.Number(&limit, 0))
 
-	operands, err := cli.Parse(flags, args, "[QUEUE]")
+	operands, err := parseQueueArgs(flags, server, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}

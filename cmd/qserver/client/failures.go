@@ -32,7 +32,7 @@ Such a retry runs by itself. To run a stored job again, use the framework's tool
 // failures implements qserver failures, which lists the job failures that a worker's framework has handled itself,
 // grouped by job class and error.
 func failures(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("failures", "print JSON, as in /api/v1", environ)
+	flags, server, asJSON := queueFlags("failures", "print JSON, as in /api/v1", environ)
 	full := flags.Bool("full", "print the latest error of each row in full")
 	var limit int
 	flags.Func("n", "NUMBER", "0", "maximum number of rows; 0 for all", cli.Number(&limit, 0))
@@ -40,7 +40,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	flags.Func("class", "NAME", "", "only this job class; to search by arguments, use qserver history",
 		listedNameFlag(&class))
 
-	operands, err := cli.Parse(flags, args, "[QUEUE]")
+	operands, err := parseQueueArgs(flags, server, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}

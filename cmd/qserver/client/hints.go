@@ -91,7 +91,7 @@ func (c *bulkCommand) hintMatchesInState(ctx context.Context, request *bulkReque
 
 	if remaining.Count > 0 {
 		matches := selection.describeCount(c.queue, remaining.Count)
-		fmt.Fprintf(c.stderr, "the text remains in %s: %s\n", matches, request.peekCommandLine(c.queue))
+		fmt.Fprintf(c.stderr, "the text remains in %s: %s\n", matches, request.peekCommandLine(c.server.TypedName(c.queue)))
 	}
 
 	var alreadyShown int64
@@ -130,8 +130,11 @@ func (b *bulkRequest) hintRecurringMatches(ctx context.Context, server *remote.S
 
 		result := search.Check(body, recurring.Flags)
 		if result.Matched {
-			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n",
-				cli.Quoted(recurring.Name), commandLine("cron remove", recurring.Name))
+			removal := commandLine("cron remove", server.TypedName(recurring.Name))
+			if !server.Covers(recurring.Name) { // it was not added through this URL
+				removal = commandLine("cron remove", recurring.Name, "-admin", server.Admin)
+			}
+			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n", cli.Quoted(recurring.Name), removal)
 		} else if result.Unread {
 			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n",
 				cli.Quoted(recurring.Name))
@@ -152,7 +155,7 @@ func (b *bulkRequest) hintCallbackMatches(ctx context.Context, server *remote.Se
 			result := search.Check(batch.Callback.Base64, batch.Callback.Flags)
 			if result.Matched {
 				fmt.Fprintf(stderr, "the text remains in the callback of batch %s: qserver batches -delete -- %s %s\n",
-					cli.Quoted(batch.Batch), shell.Quote(batch.Queue), shell.Quote(batch.Name))
+					cli.Quoted(batch.Batch), shell.Quote(server.TypedName(batch.Queue)), shell.Quote(batch.Name))
 			} else if result.Unread {
 				fmt.Fprintf(stderr, "the text may remain in the callback of batch %s, which the search could not read\n",
 					cli.Quoted(batch.Batch))

@@ -93,11 +93,17 @@ func importJobs(ctx context.Context, args, environ []string, stdout, stderr io.W
 		"ignore earlier imports, even if their jobs are still in the queue, as after a second purge; to resume, "+
 			"pass the same LABEL", nameFlag(&im.again))
 
-	operands, err := cli.Parse(flags, args, "FILE|DIR")
+	operands, err := parseQueueArgs(flags, im.server, args, "FILE|DIR")
 	if err != nil {
 		return err
 	}
 	im.source = operands[0]
+
+	if im.to != nil {
+		if *im.to, err = im.server.StoredQueue(*im.to); err != nil {
+			return err
+		}
+	}
 
 	if err := im.selected.checkIgnoreCase(); err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 func (im *importer) selectBatches(batches map[uint64]*queue.Batch, selected []schema.Queue) (involved []*queue.Batch) {
 	for _, batch := range batches {
 		isInvolved := func(q schema.Queue) bool { return q.Name == batch.Queue || batch.Live[q.Num] > 0 }
-		if im.queues == nil || slices.ContainsFunc(selected, isInvolved) {
+		if im.queues == nil && im.server.Covers(batch.Queue) || slices.ContainsFunc(selected, isInvolved) {
 			involved = append(involved, batch)
 		}
 	}

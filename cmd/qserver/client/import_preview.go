@@ -217,7 +217,7 @@ func (im *importer) writeTakenKeys(w io.Writer) {
 			cli.Quoted(plan.To), countOf(plan.takenKeys.count, "job"))
 		fmt.Fprintln(w, "Where you want the source's version instead, cancel the key, and then repeat this import:")
 		plan.takenKeys.write(w, func(key string) string {
-			return suggestedLine("cancel", plan.To, key, im.serverFlags.words)
+			return suggestedLine("cancel", im.server.TypedName(plan.To), key, im.serverFlags.words)
 		})
 	}
 }

@@ -18,23 +18,37 @@ import (
 )
 
 // selectQueues returns the source's queues that -queue selects, sorted by name. It fails if a part of -queue selects
-// none. A queue that has exactly the given name comes before a list or a pattern.
+// none. A queue that has exactly the given name comes before a list or a pattern. Queues outside the prefix of
+// QSERVER_URL are never selected.
 func (im *importer) selectQueues() ([]schema.Queue, error) {
 	all, err := storedQueues(im.file)
-	if err != nil || im.queues == nil {
-		return all, err
+	if err != nil {
+		return nil, err
+	}
+	if im.queues == nil && im.server.Prefix() == "" {
+		return all, nil
+	}
+
+	list := "*"
+	if im.queues != nil {
+		list = *im.queues
 	}
 
 	isQueue := func(name string) bool {
 		return slices.ContainsFunc(all, func(q schema.Queue) bool { return q.Name == name })
 	}
-	names := []string{*im.queues}
-	if !isQueue(*im.queues) {
-		names = value.SplitList(*im.queues)
+	names := []string{list}
+	if !isQueue(im.server.Prefix() + list) {
+		names = value.SplitList(list)
 	}
 
 	selected := make(map[string]bool)
-	for _, name := range names {
+	for _, typed := range names {
+		name, err := im.server.StoredQueue(typed)
+		if err != nil {
+			return nil, err
+		}
+
 		prefix, hasStar := strings.CutSuffix(name, "*")
 		isPattern := hasStar && !isQueue(name)
 

@@ -27,8 +27,8 @@ disappear shortly afterwards, qserver top mentions the marker.
 
 // mark implements qserver mark, which records an event such as a deploy in the server's history.
 func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("mark", "print JSON, as in /api/v1/marks", environ)
-	operands, err := cli.Parse(flags, args, "TEXT")
+	flags, server, asJSON := queueFlags("mark", "print JSON, as in /api/v1/marks", environ)
+	operands, err := parseQueueArgs(flags, server, args, "TEXT")
 	if err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ stay paused. A queue cannot be resumed while a pattern pauses it.
 
 // pause implements qserver pause, which stops the deliveries, the enqueues or both for a queue or a pattern of queues.
 func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("pause", "print JSON, as in /api/v1", environ)
+	flags, server, asJSON := queueFlags("pause", "print JSON, as in /api/v1", environ)
 	var request apitypes.PauseRequest
 	flags.StringVar(&request.What, "what", "reserve|enqueue|both", "reserve",
 		"reserve stops delivery; enqueue makes set return NOT_STORED")
@@ -61,7 +61,7 @@ func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	flags.Func("for", "DURATION", "",
 		"resume automatically after this long", value.Duration(&duration, time.Second, maxDuration))
 
-	operands, err := cli.Parse(flags, args, "QUEUE")
+	operands, err := parseQueueArgs(flags, server, args, "QUEUE")
 	if err != nil {
 		return err
 	}
@@ -92,8 +92,8 @@ func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 
 // resume implements qserver resume, which ends the pause of a queue or a pattern of queues.
 func resume(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("resume", "print JSON, as in /api/v1", environ)
-	operands, err := cli.Parse(flags, args, "QUEUE")
+	flags, server, asJSON := queueFlags("resume", "print JSON, as in /api/v1", environ)
+	operands, err := parseQueueArgs(flags, server, args, "QUEUE")
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ func warnStillPaused(ctx context.Context, server *remote.Server, prefix string, 
 		paused++
 		if paused <= maxWarnings {
 			warn(stderr, "%s stays %s; to end that pause, run: %s",
-				cli.Quoted(name), wording.Pause(entry.Paused), commandLine("resume", name))
+				cli.Quoted(name), wording.Pause(entry.Paused), commandLine("resume", server.TypedName(name)))
 		}
 	}
 	if paused > maxWarnings {

@@ -48,12 +48,12 @@ type peeker struct {
 // that match the flags.
 func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("peek")
-	command := peeker{server: remote.NewServer(flags, environ), stdout: stdout, stderr: stderr}
+	command := peeker{server: remote.NewQueueServer(flags, environ), stdout: stdout, stderr: stderr}
 	command.registerFlags(flags)
 	var key *string
 	flags.Func("key", "KEY", "", "instead of ID: the newest live message with this job key", nameFlag(&key))
 
-	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
+	operands, err := parseQueueArgs(flags, command.server, args, "QUEUE", "[ID]")
 	if err != nil {
 		return err
 	}

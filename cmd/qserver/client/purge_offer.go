@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/storage/settings"
 )
 
@@ -20,7 +21,7 @@ type moveOffer struct {
 func newMoveOffer(flags *cli.Flags) *moveOffer { return &moveOffer{typed: noteFlags(flags)} }
 
 // text returns the commands that move the previewed messages, or "" if there is nothing to offer. o may be nil.
-func (o *moveOffer) text(preview *actionPreview) string {
+func (o *moveOffer) text(preview *actionPreview, server *remote.Server) string {
 	holding := settings.Scope{Name: preview.queue + holdingSuffix}
 	validName := holding.Check() == nil && !strings.Contains(holding.Name, "*")
 	if o == nil || !validName || preview.States["ready"]+preview.States["delayed"] == 0 {
@@ -33,6 +34,7 @@ func (o *moveOffer) text(preview *actionPreview) string {
 	}
 
 	moves := func(from, to string) (lines string) {
+		from, to = server.TypedName(from), server.TypedName(to)
 		if preview.States["delayed"] > 0 { // first, so that none becomes ready between the commands and is missed
 			lines = suggestedLine("move", from, to, append(slices.Clone(flags), "-state", "delayed"))
 		}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -33,7 +34,8 @@ A shell's "while read" skips a body without a line end, so let the worker add it
 
   qserver work mail -newline -- ./send-mail
 
-In a job of qserver work, -follow-up enqueues where the worker takes its jobs:
+With QSERVER_URL, put enqueues where that URL's workers take their jobs. In a job of qserver work,
+-follow-up ensures this even if QSERVER_ADMIN or the configuration file names a server:
 
   qserver put mail -follow-up -dedup "welcome-$QSERVER_JOB_ID" ann@example.com
 `,
@@ -44,13 +46,13 @@ In a job of qserver work, -follow-up enqueues where the worker takes its jobs:
 // put implements qserver put. It enqueues one message, whose body is an operand or all of standard input. With -lines,
 // it enqueues one for each line of standard input.
 func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("put", `print JSON: {"ids": [17]}; with -lines, one object per batch`, environ)
+	flags, server, asJSON := queueFlags("put", `print JSON: {"ids": [17]}; with -lines, one object per batch`, environ)
 	lines := flags.Bool("lines",
 		"enqueue each line of standard input, without its LF or CRLF; strips a byte order mark and converts "+
 			"UTF-16 to UTF-8; refuses CR-only line ends and a pretty-printed JSON array")
 	raw := flags.Bool("raw", "with -lines: split at LF and keep all other bytes")
 	followUp := flags.Bool("follow-up",
-		"use the hosts, login, CA and prefix of QSERVER_URL instead of the HTTP port; cannot be combined with "+
+		"use QSERVER_URL, whatever else names a server; cannot be combined with "+
 			"-lease, -flags, -callback or flags that select a server")
 	var message newMessage
 	message.registerFlags(flags)
@@ -69,16 +71,17 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	// A producer may create a queue of any name, and may lack the permission to look it up.
 	newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(queue)
 
-	var target putTarget = httpTarget{server: server, queue: queue}
+	var target putTarget
 	if *followUp {
-		workerTarget, err := newFollowUpTarget(flags, environ, queue)
-		if err != nil {
-			return err
-		}
-		defer workerTarget.client.Close()
-		target = workerTarget
-	} else if _, err := server.Nodes(); err != nil { // report unusable credentials before any input is consumed
+		target, err = newFollowUpTarget(flags, environ, queue)
+	} else {
+		target, queue, err = chooseTarget(ctx, flags, environ, server, queue, &message)
+	}
+	if err != nil {
 		return err
+	}
+	if closer, ok := target.(io.Closer); ok {
+		defer closer.Close()
 	}
 
 	if *lines {
@@ -107,6 +110,39 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	}
 
 	return putMessage(ctx, target, queue, message, *asJSON, stdout)
+}
+
+// chooseTarget returns the target for the queue that the user has typed, and the queue's name on the server. If that is
+// the server of QSERVER_URL, it prefers the memcached port, which the workers' hosts can always reach.
+func chooseTarget(
+	ctx context.Context, flags *cli.Flags, environ []string, server *remote.Server, typed string, message *newMessage,
+) (target putTarget, queue string, err error) {
+	if err := server.FollowURL(parseApplication); err != nil {
+		return nil, "", err
+	}
+
+	var join string
+	if message.Join != nil {
+		join, err = storedBatch(server, *message.Join)
+	}
+	queue, queueErr := server.StoredQueue(typed)
+	if err := cmp.Or(queueErr, err); err != nil {
+		return nil, "", err
+	}
+
+	if server.UsesURLLogin() && needsHTTP(flags) == "" {
+		// Over HTTP, many lines share one request and one fsync.
+		if inBulk := flags.Given("lines") && server.Verify(ctx) == nil; !inBulk {
+			target, err = newMemcachedTarget(environ, typed)
+			return target, queue, err
+		}
+	}
+
+	if message.Join != nil {
+		message.Join = &join
+	}
+	_, err = server.Nodes() // report unusable credentials before any input is consumed
+	return httpTarget{server: server, queue: queue}, queue, err
 }
 
 // putTarget is the queue to which put sends its messages.

@@ -51,10 +51,10 @@ const shownRows = 10
 
 // showQueue implements qserver queue, which prints the details of one queue.
 func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("queue",
+	flags, server, asJSON := queueFlags("queue",
 		`print JSON: {"queue": {…}, "settings": {…}, "errors": […], "reserved": […]}, `+
 			`and "groups": […] if it has any`, environ)
-	operands, err := cli.Parse(flags, args, "QUEUE")
+	operands, err := parseQueueArgs(flags, server, args, "QUEUE")
 	if err != nil {
 		return err
 	}

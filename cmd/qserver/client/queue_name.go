@@ -82,11 +82,11 @@ func (c nameCheck) refuseList(ctx context.Context, scope settings.Scope) error {
 			return true, nil
 		}
 
-		for _, part := range value.SplitList(scope.Name) {
+		for _, part := range value.SplitList(c.server.TypedName(scope.Name)) {
 			if part == "" {
 				continue
 			}
-			if exists, err := c.exists(ctx, settings.Scope{Name: part}); exists || err != nil {
+			if exists, err := c.exists(ctx, settings.Scope{Name: c.server.Prefix() + part}); exists || err != nil {
 				return exists, err
 			}
 		}

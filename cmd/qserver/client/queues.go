@@ -40,13 +40,18 @@ attempts and the number of retries.
 // queues implements qserver queues, which lists the queues with their counts and problems. An operand such as mail.*
 // selects names by prefix, and any other by substring.
 func queues(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("queues", "print JSON, one queue per line, as in /api/v1/queues", environ)
+	flags, server, asJSON := queueFlags("queues", "print JSON, one queue per line, as in /api/v1/queues", environ)
 	sort := flags.String("sort",
 		"name|trouble|ready|reserved|delayed|retrying|dead|bytes|age|in|out|failure_rate|workers", "name",
 		"sort key; names ascend and numbers descend")
 	var limit int
 	flags.Func("n", "NUMBER", "0", "maximum number of rows; 0 for all", cli.Number(&limit, 0))
-	operands, err := cli.Parse(flags, args, "[FILTER]")
+	operands, err := parseQueueArgs(flags, server, args, "[FILTER]")
+	if err != nil {
+		return err
+	}
+
+	query, err := queueListQuery(server, *sort, operands)
 	if err != nil {
 		return err
 	}
@@ -69,7 +74,7 @@ func queues(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return err
 	}
 
-	summary, err := readQueues(ctx, server, queueListQuery(*sort, operands), limit, usePage)
+	summary, err := readQueues(ctx, server, query, limit, usePage)
 	if err != nil {
 		return err
 	}
@@ -89,19 +94,24 @@ func queues(ctx context.Context, args, environ []string, stdout, stderr io.Write
 }
 
 // queueListQuery returns the URL parameters for a sort key and the optional FILTER operand.
-func queueListQuery(sort string, operands []string) url.Values {
+func queueListQuery(server *remote.Server, sort string, operands []string) (url.Values, error) {
 	query := url.Values{"sort": {sort}}
+	if prefix := server.Prefix(); prefix != "" {
+		query.Set("prefix", prefix)
+	}
 	if len(operands) != 1 {
-		return query
+		return query, nil
 	}
 
 	filter := operands[0]
-	if prefix, isPattern := strings.CutSuffix(filter, "*"); isPattern {
-		query.Set("prefix", prefix)
-	} else {
+	if !strings.HasSuffix(filter, "*") {
 		query.Set("filter", filter)
+		return query, nil
 	}
-	return query
+
+	pattern, err := server.StoredQueue(filter)
+	query.Set("prefix", strings.TrimSuffix(pattern, "*"))
+	return query, err
 }
 
 // isHealthyControlQueue reports whether q is one of Celery's control queues, and is neither paused nor in trouble.

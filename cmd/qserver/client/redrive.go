@@ -69,6 +69,9 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return nil
 	}
 
+	if request.To, err = bulk.server.StoredQueue(request.To); err != nil {
+		return err
+	}
 	request.Do = redriveAction(&request, *remove)
 
 	// Ask before deleting, and before releasing jobs without -id, because workers may still be running them.

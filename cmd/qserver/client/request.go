@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/url"
 	"strconv"
+	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
@@ -18,6 +19,34 @@ func commonFlags(command, printsJSON string, environ []string) (flags *cli.Flags
 	flags = cli.NewFlags(command)
 	asJSON = flags.Group(cli.CommonFlags).Bool("json", printsJSON)
 	return flags, remote.NewServer(flags, environ), asJSON
+}
+
+// queueFlags is commonFlags for a command that works on queues. Parse its arguments with parseQueueArgs.
+func queueFlags(command, printsJSON string, environ []string) (flags *cli.Flags, server *remote.Server, asJSON *bool) {
+	flags = cli.NewFlags(command)
+	asJSON = flags.Group(cli.CommonFlags).Bool("json", printsJSON)
+	return flags, remote.NewQueueServer(flags, environ), asJSON
+}
+
+// parseQueueArgs is cli.Parse for a command that works on queues. It lets server follow QSERVER_URL, and returns the
+// operands QUEUE and TO as they are named on the server.
+func parseQueueArgs(flags *cli.Flags, server *remote.Server, args []string, names ...string) ([]string, error) {
+	operands, err := cli.Parse(flags, args, names...)
+	if err != nil {
+		return nil, err
+	}
+	if err := server.FollowURL(parseApplication); err != nil {
+		return nil, err
+	}
+
+	for i, operand := range operands {
+		if name := strings.Trim(names[i], "[]"); name == "QUEUE" || name == "TO" {
+			if operands[i], err = server.StoredQueue(operand); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return operands, nil
 }
 
 // requestJSON sends a request and returns the response undecoded, so that -json can print all of its fields.

@@ -66,9 +66,12 @@ Use "none" to disable a limit or default inherited from a pattern.
 // set implements qserver set. Without operands, it lists all explicit settings. Given a queue or pattern, it applies
 // any NAME=VALUE operands to it, and prints the settings that are then in effect.
 func set(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("set", "print JSON, as in /api/v1", environ)
+	flags, server, asJSON := queueFlags("set", "print JSON, as in /api/v1", environ)
 	operands, err := cli.ParseOperands(flags, args)
 	if err != nil {
+		return err
+	}
+	if err := server.FollowURL(parseApplication); err != nil {
 		return err
 	}
 	if len(operands) == 0 {
@@ -77,6 +80,9 @@ func set(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 
 	scope, err := parseSetScope(operands[0], args)
 	if err != nil {
+		return err
+	}
+	if scope, err = storedScope(server, scope); err != nil {
 		return err
 	}
 
@@ -165,6 +171,12 @@ func parseScope(text string) (settings.Scope, error) {
 			cli.Quoted(text))
 	}
 	return scope, nil
+}
+
+// storedScope returns the queue or pattern on the server for one that the user has typed.
+func storedScope(server *remote.Server, typed settings.Scope) (settings.Scope, error) {
+	name, err := server.StoredQueue(typed.String())
+	return settings.ParseScope(name), err
 }
 
 // writeSettings prints the name, effective value and source of each setting.

@@ -47,9 +47,9 @@ const topInterval = 2 * time.Second
 // top implements qserver top, which shows a server's problems and queues. On a terminal, it refreshes them until the
 // user quits. Otherwise, or with -json, it prints them once.
 func top(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("top", `print JSON once: {"summary": {…}, "queues": […]}`, environ)
+	flags, server, asJSON := queueFlags("top", `print JSON once: {"summary": {…}, "queues": […]}`, environ)
 	sort := flags.String("sort", "trouble|name|ready|dead|age|in|out|workers", "trouble", "initial sort order")
-	if _, err := cli.Parse(flags, args); err != nil {
+	if _, err := parseQueueArgs(flags, server, args); err != nil {
 		return err
 	}
 

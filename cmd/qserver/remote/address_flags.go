@@ -11,10 +11,10 @@ import (
 	"qserver/cmd/qserver/cli"
 )
 
-// addAdminFlag declares -admin.
-func (r *Server) addAdminFlag() {
-	const description = "HTTP address or URL of the server, or a list of nodes such as q1,q2,q3 " +
-		"(default QSERVER_ADMIN, or " + defaultAddress + ")"
+// addAdminFlag declares -admin. variables says which ones provide its default.
+func (r *Server) addAdminFlag(variables string) {
+	description := "HTTP address or URL of the server, or a list of nodes such as q1,q2,q3 " +
+		"(default " + variables + ", or " + DefaultAddress + ")"
 	r.flags.Func("admin", "ADDRESS", "", description, r.lastWins("admin", func(list string) error {
 		if continuesList(list, r.flags.Arg(0)) { // during parsing, that is the next argument
 			return errors.New("the next argument may be part of the list: remove the last comma, or the space after it")

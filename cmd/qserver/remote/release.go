@@ -21,11 +21,17 @@ const releaseProbe = "/api/v1/queues/release/batches/probe/cancel"
 
 // ifSupported returns send for a request, guarded against a server before 1.9, which may ignore a filter. The check
 // costs one request per node and command. A request that needsSupportedServer exempts goes first, and pays for the check
-// only if the server does not understand it.
+// only if the server does not understand it. If r follows QSERVER_URL, the node must also belong to that URL.
 func (r *Server) ifSupported(
 	ctx context.Context, method, uri string, send func(replication.Client) error,
 ) func(replication.Client) error {
 	return func(node replication.Client) error {
+		if r.app != nil {
+			if err := r.app.verify(ctx, node); err != nil {
+				return err
+			}
+		}
+
 		if needsSupportedServer(method, uri) {
 			if err := r.checkRelease(ctx, node, method, uri); err != nil {
 				return err

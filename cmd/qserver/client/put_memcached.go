@@ -17,44 +17,57 @@ import (
 	"qserver/internal/value"
 )
 
-// followUpTarget is the queue of put -follow-up. It uses the client package, as qserver work does, because a worker's
-// URL says nothing about the HTTP port. That package may resend a message, which a dedup ID makes safe.
-type followUpTarget struct {
+// memcachedTarget is a queue that is reached through QSERVER_URL. It uses the client package, as qserver work does, so
+// it needs no HTTP port. That package may resend a message, which a dedup ID makes safe.
+type memcachedTarget struct {
 	client *qserver.Client
 	queue  string // without the URL's prefix
 }
 
-// newFollowUpTarget returns the target for a queue at QSERVER_URL, or a usage error if it cannot honor one of flags.
-// The caller must close its client.
-func newFollowUpTarget(flags *cli.Flags, environ []string, queue string) (target followUpTarget, err error) {
+// newFollowUpTarget is newMemcachedTarget for -follow-up. It returns a usage error if it cannot honor one of flags.
+func newFollowUpTarget(flags *cli.Flags, environ []string, queue string) (target memcachedTarget, err error) {
 	for name := range strings.FieldsSeq(remote.Flags) {
 		if flags.Given(name) {
 			return target, cli.UsageError("put: give -follow-up or -%s, not both: QSERVER_URL selects the server", name)
 		}
 	}
-	for _, name := range []string{"lease", "flags", "callback"} {
-		if flags.Given(name) {
-			return target, cli.UsageError("put: -follow-up cannot set -%s; omit it, or use -admin instead", name)
-		}
-	}
-	if flags.Given("unique") && flags.Given("json") { // Client.Add does not return the ID
-		return target, cli.UsageError("put: -follow-up cannot print -json for -unique; omit -json, or use -admin instead")
+	if option := needsHTTP(flags); option != "" {
+		return target, cli.UsageError("put: -follow-up cannot be combined with %s; omit one of them", option)
 	}
 
 	// In a job, a missing URL means that the worker uses the default server. Elsewhere, that would be a guess.
-	url := cli.Getenv(environ, "QSERVER_URL")
-	if url == "" && cli.Getenv(environ, "QSERVER_JOB_ID") == "" {
+	if cli.Getenv(environ, "QSERVER_URL") == "" && cli.Getenv(environ, "QSERVER_JOB_ID") == "" {
 		return target, cli.UsageError("put: -follow-up runs outside a job of qserver work, and QSERVER_URL is not set")
 	}
-
-	client, err := qserver.NewClient(url)
-	if err != nil {
-		return target, cli.UsageError("put: QSERVER_URL: %w", err)
-	}
-	return followUpTarget{client: client, queue: queue}, nil
+	return newMemcachedTarget(environ, queue)
 }
 
-func (t followUpTarget) enqueue(ctx context.Context, message newMessage) (result putResult, err error) {
+// needsHTTP names an option among flags that the client package cannot honor, or returns "".
+func needsHTTP(flags *cli.Flags) string {
+	for _, name := range []string{"lease", "flags", "callback"} {
+		if flags.Given(name) {
+			return "-" + name
+		}
+	}
+	if flags.Given("unique") && flags.Given("json") { // Client.Add does not return the ID
+		return "-json for -unique"
+	}
+	return ""
+}
+
+// newMemcachedTarget returns the target for a queue at QSERVER_URL. The caller must close it.
+func newMemcachedTarget(environ []string, queue string) (memcachedTarget, error) {
+	client, err := qserver.NewClient(cli.Getenv(environ, "QSERVER_URL"))
+	if err != nil {
+		return memcachedTarget{}, cli.UsageError("put: QSERVER_URL: %w", err)
+	}
+	return memcachedTarget{client: client, queue: queue}, nil
+}
+
+// Close closes the target's connections.
+func (t memcachedTarget) Close() error { return t.client.Close() }
+
+func (t memcachedTarget) enqueue(ctx context.Context, message newMessage) (result putResult, err error) {
 	var id uint64
 	if message.Unique {
 		result.storedWithoutID, err = t.client.Add(ctx, message.forClient(t.queue))
@@ -67,12 +80,12 @@ func (t followUpTarget) enqueue(ctx context.Context, message newMessage) (result
 	}
 
 	result.IDs = []uint64{id}
-	return result, cli.WithCode(followUpExitCode(err), err)
+	return result, cli.WithCode(memcachedExitCode(err), err)
 }
 
 // enqueueBatch sends one message at a time. In a pipeline, messages after a refused one could be stored, so there would
 // be no line at which to resume.
-func (t followUpTarget) enqueueBatch(ctx context.Context, batch []byte) (all apitypes.Enqueued, err error) {
+func (t memcachedTarget) enqueueBatch(ctx context.Context, batch []byte) (all apitypes.Enqueued, err error) {
 	for line := range bytes.Lines(batch) {
 		var message newMessage
 		if err := json.Unmarshal(line, &message); err != nil {
@@ -89,12 +102,12 @@ func (t followUpTarget) enqueueBatch(ctx context.Context, batch []byte) (all api
 }
 
 // bodyLimit leaves the check of a message's size to the server, whose memcached port does not tell its limit.
-func (followUpTarget) bodyLimit(context.Context) bodyLimit {
+func (memcachedTarget) bodyLimit(context.Context) bodyLimit {
 	return func() (int64, error) { return largestBody, nil }
 }
 
-// followUpExitCode returns the exit code that the same failure has over HTTP.
-func followUpExitCode(err error) int {
+// memcachedExitCode returns the exit code that the same failure has over HTTP.
+func memcachedExitCode(err error) int {
 	switch {
 	case errors.Is(err, qserver.ErrInvalid):
 		return cli.ExitUsage
