@@ -132,6 +132,7 @@ func (c *bulkCommand) runDry(ctx context.Context, request *bulkRequest) error {
 	verdict := fold("dry run: this would "+preview.describeAction(), width)
 	_, err = fmt.Fprintln(c.stdout, preview.text(width)+verdict)
 	fmt.Fprint(c.stderr, c.offer.text(preview, c.server))
+	c.hintRemaining(ctx, request)
 	if preview.Count.Count == 0 {
 		request.hintWiderSearch(c.stderr)
 	}
@@ -282,6 +283,8 @@ func (c *bulkCommand) finish(ctx context.Context, request *bulkRequest, previewe
 	deletedBySearch := request.Do == "delete" && request.Filter.Search != nil
 	if deletedBySearch && action.Error == "" {
 		c.hintRemainingMatches(ctx, request, action.Done)
+	} else {
+		c.hintRemaining(ctx, request)
 	}
 
 	if err := request.incompleteError(c.server.TypedName(c.queue), action); err != nil {

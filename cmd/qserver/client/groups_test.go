@@ -23,7 +23,7 @@ func TestMoveOfGroupReportsWhatStays(t *testing.T) {
 		answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&progress=true&state=delayed": []byte(`{"count": ` + tt.delayed + `}`)}
 		answers["GET /api/v1/queues/hooks/count"] = []byte(`{"count": 3}`)
 		got := runWithAnswers(t, answers, append([]string{"move", "hooks", "slow", "-group", "a b", "-yes"}, strings.Fields(tt.flags)...)...)
-		if strings.Contains(got, "1 delayed message of group a b in hooks will stay") != tt.reported || !strings.HasSuffix(got, "moved to slow\n") {
+		if strings.Contains(got, "1 delayed message of group a b in hooks will stay") != tt.reported || !strings.Contains(got, "moved to slow\n") {
 			t.Errorf("%+v: got:\n%s", tt, got)
 		}
 	}

@@ -14,8 +14,8 @@ func moveCommand() cli.Command {
 		Usage: "QUEUE TO [flags]",
 		Short: "move messages between queues",
 		Help: `Moves ready messages from QUEUE to the queue TO, preserving their order. Shows a preview and
-asks for confirmation first. With -group-limit, TO may be QUEUE itself: its ready, delayed and
-reserved messages then get the new limit in place.
+asks for confirmation first, and then says what remains in other states. With -group-limit, TO may
+be QUEUE itself: its ready, delayed and reserved messages then get the new limit in place.
 
   qserver move mail mail.slow -filter newsletter
   qserver move mail mail.slow -group tenant42
