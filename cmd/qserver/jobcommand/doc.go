@@ -4,5 +4,5 @@
 // Start reading at [Runner.Handle], which turns a command's exit status into the job's result. Each command leads its own process
 // group, so that it can be stopped together with its children (process.go). A second process, the guard, kills those groups if the
 // worker dies (guard.go). [Check] finds commands that cannot be started, and [CheckScript] those that would succeed without running.
-// [SkipsUnendedLine] parses shell code (shell_tokens.go, shell_syntax.go) to find a script that would skip a body.
+// [SkipsUnendedLine] parses shell code to find a script that would skip a body.
 package jobcommand

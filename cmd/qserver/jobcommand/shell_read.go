@@ -83,7 +83,7 @@ func (c readCheck) list(list shellList) bool {
 func (c readCheck) command(command shellCommand, following shellList) bool {
 	switch {
 	case command.skipsByCondition(following), slices.ContainsFunc(command.parts, c.list),
-		slices.ContainsFunc(command.substitutions, c.code):
+		slices.ContainsFunc(command.substitutions, c.list):
 		return true
 	case len(command.words) == 0:
 		return false

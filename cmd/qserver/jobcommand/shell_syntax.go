@@ -1,9 +1,10 @@
 package jobcommand
 
 import (
-	"regexp"
 	"slices"
 	"strings"
+
+	"mvdan.cc/sh/v3/syntax"
 )
 
 // shellList is a sequence of pipelines, such as a script or the body of a loop.
@@ -18,155 +19,114 @@ type shellPipeline struct {
 
 // shellCommand is a simple command, or a compound one such as a loop.
 type shellCommand struct {
-	keyword       string      // that starts a compound command, such as while or {
+	keyword       string      // "while", "if" or "{" for those compound commands
 	parts         []shellList // of a compound command, in order: a condition precedes what depends on it
 	words         []string    // of a simple command, from its name on
-	substitutions []string    // the code of each $(…) in it
+	substitutions []shellList // each $(…) in it
 	ownInput      bool        // its standard input is redirected
 }
 
-// shellParser finds the structure of a shell's code. It skips what it does not understand.
-type shellParser struct {
-	tokens    []shellToken
-	functions map[string]shellCommand
-}
+// shellOutline reduces a syntax tree to the types above.
+type shellOutline struct{ functions map[string]shellCommand }
 
-// parseShell returns the commands of code, and adds the functions that it defines to functions.
+// parseShell returns the commands of code up to any syntax error, and adds the functions that it defines to functions.
 func parseShell(code string, functions map[string]shellCommand) (list shellList) {
-	p := shellParser{tokens: scanShell(code), functions: functions}
-	for len(p.tokens) > 0 {
-		list = append(list, p.list()...)
-		p.next() // it closes nothing
+	for statement, err := range syntax.NewParser().StmtsSeq(strings.NewReader(code)) {
+		if err != nil {
+			break
+		}
+		list = append(list, shellOutline{functions}.list(statement)...)
 	}
 	return list
 }
 
-func (p *shellParser) peek() shellToken {
-	if len(p.tokens) == 0 {
-		return shellToken{kind: endToken}
-	}
-	return p.tokens[0]
-}
-
-func (p *shellParser) next() shellToken {
-	token := p.peek()
-	p.tokens = p.tokens[min(1, len(p.tokens)):]
-	return token
-}
-
-// at reports whether the next token is one of these operators or keywords.
-func (p *shellParser) at(texts ...string) bool {
-	return !p.peek().quoted && slices.Contains(texts, p.peek().text)
-}
-
-// accept is like at, but consumes the token.
-func (p *shellParser) accept(texts ...string) bool {
-	found := p.at(texts...)
-	if found {
-		p.next()
-	}
-	return found
-}
-
-// skipThrough consumes tokens up to and including one of texts, which it returns. It returns "" if there is none.
-func (p *shellParser) skipThrough(texts ...string) string {
-	for len(p.tokens) > 0 && !p.at(texts...) {
-		p.next()
-	}
-	return p.next().text
-}
-
-func (p *shellParser) skipLineEnds() {
-	for p.accept(";", "&") {
-	}
-}
-
-var listEnds = strings.Fields("then elif else fi do done esac } ) ;; ;& ;;&")
-
-func (p *shellParser) list() (list shellList) {
-	for {
-		after := ";"
-		if p.at("&&", "||") {
-			after = p.next().text
-		}
-
-		p.skipLineEnds()
-		if len(p.tokens) == 0 || p.at(listEnds...) {
-			return list
-		}
-		list = append(list, p.pipeline(after))
-	}
-}
-
-func (p *shellParser) pipeline(after string) shellPipeline {
-	pipeline := shellPipeline{after: after, negated: p.accept("!")}
-	pipeline.commands = append(pipeline.commands, p.command())
-	for p.accept("|", "|&") {
-		p.skipLineEnds()
-		pipeline.commands = append(pipeline.commands, p.command())
-	}
-	return pipeline
-}
-
-func (p *shellParser) command() (command shellCommand) {
-	isFunction := p.accept("function") || len(p.tokens) > 2 && p.tokens[1].text == "(" && p.tokens[2].text == ")"
-	if isFunction {
-		name := p.next().text
-		for p.accept("(") && p.accept(")") {
-		}
-		p.skipLineEnds()
-		p.functions[name] = p.command()
-		return command
-	}
-
-	if p.at("{", "(", "if", "while", "until", "for", "select", "case") {
-		command.keyword = p.next().text
-		command.parts = p.parts(command.keyword)
-	}
-	p.addWords(&command)
-	return command
-}
-
-// parts parses the rest of the compound command that keyword starts.
-func (p *shellParser) parts(keyword string) (parts []shellList) {
-	switch keyword {
-	case "case":
-		for p.skipThrough(")", "esac") == ")" {
-			parts = append(parts, p.list())
-		}
-		return parts
-	case "for", "select":
-		p.skipThrough("do")
-	}
-
-	parts = append(parts, p.list())
-	for p.accept("do", "then", "elif", "else") {
-		parts = append(parts, p.list())
-	}
-	p.accept("done", "fi", "}", ")")
-	return parts
-}
-
-// beforeName matches the words that may precede a command's name.
-var beforeName = regexp.MustCompile(`^(?:\w+\+?=|(?:builtin|command|time)$)`)
-
-// addWords adds the words and redirections up to the next operator to command.
-func (p *shellParser) addWords(command *shellCommand) {
-	for p.peek().kind == wordToken || p.peek().kind == redirectToken {
-		if command.keyword != "" && p.peek().kind == wordToken { // as in "done }"
-			return
-		}
-
-		token := p.next()
-		command.substitutions = append(command.substitutions, token.substitutions...)
-		switch {
-		case token.kind == redirectToken:
-			source := p.next().text
-			isInput := strings.HasPrefix(strings.TrimPrefix(token.text, "0"), "<")
-			staysStdin := source == "/dev/stdin" || source == "${1:-/dev/stdin}"
-			command.ownInput = command.ownInput || isInput && !staysStdin
-		case len(command.words) > 0 || !beforeName.MatchString(token.text):
-			command.words = append(command.words, token.text)
+func (o shellOutline) list(statements ...*syntax.Stmt) (list shellList) {
+	for _, statement := range statements {
+		if both, ok := statement.Cmd.(*syntax.BinaryCmd); ok && (both.Op == syntax.AndStmt || both.Op == syntax.OrStmt) {
+			left, right := o.list(both.X), o.list(both.Y)
+			right[0].after = both.Op.String()
+			list = append(append(list, left...), right...)
+		} else {
+			list = append(list, shellPipeline{after: ";", negated: statement.Negated, commands: o.pipeline(statement)})
 		}
 	}
+	return list
+}
+
+func (o shellOutline) pipeline(statement *syntax.Stmt) []shellCommand {
+	var command shellCommand
+	switch node := statement.Cmd.(type) {
+	case *syntax.BinaryCmd:
+		return append(o.pipeline(node.X), o.pipeline(node.Y)...)
+	case *syntax.TimeClause:
+		if node.Stmt != nil {
+			return o.pipeline(node.Stmt)
+		}
+	case *syntax.FuncDecl:
+		o.functions[node.Name.Value] = o.pipeline(node.Body)[0]
+	case *syntax.Block:
+		command = shellCommand{keyword: "{", parts: []shellList{o.list(node.Stmts...)}}
+	case *syntax.Subshell:
+		command.parts = []shellList{o.list(node.Stmts...)}
+	case *syntax.ForClause:
+		command.parts = []shellList{o.list(node.Do...)}
+	case *syntax.WhileClause:
+		command.parts = []shellList{o.list(node.Cond...), o.list(node.Do...)}
+		if !node.Until {
+			command.keyword = "while"
+		}
+	case *syntax.IfClause:
+		command.keyword = "if"
+		for ; node != nil; node = node.Else {
+			command.parts = append(command.parts, o.list(node.Cond...), o.list(node.Then...))
+		}
+	case *syntax.CaseClause:
+		for _, item := range node.Items {
+			command.parts = append(command.parts, o.list(item.Stmts...))
+		}
+	case *syntax.CallExpr:
+		command.substitutions = o.substitutions(node)
+		for _, word := range node.Args {
+			if text := o.text(word.Parts); len(command.words) > 0 || text != "builtin" && text != "command" {
+				command.words = append(command.words, text)
+			}
+		}
+	case *syntax.DeclClause:
+		command.substitutions = o.substitutions(node)
+	}
+
+	command.ownInput = slices.ContainsFunc(statement.Redirs, func(r *syntax.Redirect) bool {
+		isInput := strings.HasPrefix(r.Op.String(), "<") && (r.N == nil || r.N.Value == "0")
+		return isInput && !slices.Contains([]string{"/dev/stdin", "${1:-/dev/stdin}"}, o.text(r.Word.Parts))
+	})
+	return []shellCommand{command}
+}
+
+func (o shellOutline) substitutions(command syntax.Node) (lists []shellList) {
+	syntax.Walk(command, func(node syntax.Node) bool {
+		substitution, found := node.(*syntax.CmdSubst)
+		if found {
+			lists = append(lists, o.list(substitution.Stmts...))
+		}
+		return !found
+	})
+	return lists
+}
+
+// text returns a word without its quotes. Variables and substitutions stay as they are written.
+func (o shellOutline) text(parts []syntax.WordPart) string {
+	var text strings.Builder
+	for _, part := range parts {
+		switch part := part.(type) {
+		case *syntax.Lit:
+			text.WriteString(strings.ReplaceAll(part.Value, `\`, ""))
+		case *syntax.SglQuoted:
+			text.WriteString(part.Value)
+		case *syntax.DblQuoted:
+			text.WriteString(o.text(part.Parts))
+		default:
+			_ = syntax.NewPrinter().Print(&text, part) // a Builder does not fail
+		}
+	}
+	return text.String()
 }
