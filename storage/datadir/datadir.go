@@ -52,7 +52,7 @@ func Classify(err error) error {
 }
 
 // Lock reserves a data directory for one process. It is an advisory lock on the file "lock", which contains the
-// process ID. The operating system releases it when the process exits or crashes.
+// process ID unless the disk was full. The operating system releases it when the process exits or crashes.
 type Lock struct{ f *os.File }
 
 // LockPath returns the path of dir's lock file, which is modified whenever the lock is acquired.
@@ -72,26 +72,37 @@ func Acquire(dir string) (*Lock, error) {
 		content, _ := io.ReadAll(io.LimitReader(file, maxPIDBytes))
 		file.Close()
 
-		holderPID := strings.TrimSpace(string(content))
-		return nil, fmt.Errorf("%w: %s is open in process %s; stop that process first", ErrInUse, dir, holderPID)
+		holder := "another process"
+		if pid := strings.TrimSpace(string(content)); pid != "" {
+			holder = "process " + pid
+		}
+		return nil, fmt.Errorf("%w: %s is open in %s; stop that process first", ErrInUse, dir, holder)
 	}
 	if err != nil {
 		file.Close()
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
 
-	// Record this process's ID, for the error above.
+	// The process ID serves only the error above, so a full disk must not stop the server that would drain it.
 	lock := &Lock{f: file}
-	if err := file.Truncate(0); err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-
-	pidLine := fmt.Appendf(nil, "%d\n", os.Getpid())
-	if _, err := file.WriteAt(pidLine, 0); err != nil {
+	if err := lock.recordPID(); err != nil && !IsFull(err) {
 		return nil, errors.Join(err, lock.Close())
 	}
 	return lock, nil
 }
+
+// recordPID replaces the content of the lock file with this process's ID.
+func (l *Lock) recordPID() error {
+	if err := l.f.Truncate(0); err != nil {
+		return err
+	}
+
+	_, err := l.f.WriteAt(fmt.Appendf(nil, "%d\n", os.Getpid()), 0)
+	return err
+}
+
+// IsFull reports whether err means that the disk or the user's quota is full.
+func IsFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
 // AcquireExisting locks an existing data directory without waiting. Unlike Acquire, it fails if dir has no tree or has
 // an unfinished restore.
