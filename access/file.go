@@ -169,12 +169,29 @@ func CheckName(name string) error {
 // Has reports whether the file has a user of that name.
 func (f *File) Has(name string) bool { return f.accounts[name] != nil }
 
+// Permissions returns those that the file lists for a user, or nil if it lists none.
+func (f *File) Permissions(name string) *Permissions {
+	if user := f.accounts[name]; user != nil {
+		return user.Permissions
+	}
+	return nil
+}
+
 // Len returns the number of users.
 func (f *File) Len() int { return len(f.accounts) }
 
+// MatchingHash returns the user's hash if it is that of password, and otherwise "". It is as slow as a login.
+func (f *File) MatchingHash(name string, password []byte) string {
+	user := f.accounts[name]
+	if user == nil || user.isToken || !matchesHash([]byte(user.hash), string(password)) {
+		return ""
+	}
+	return user.hash
+}
+
 // Change describes an update to a user, for File.Set.
 type Change struct {
-	Hash        string       // from HashPassword or NewToken; "" keeps the current hash
+	Hash        string       // from HashPassword, MatchingHash or NewToken; "" keeps the current hash
 	Close       bool         // with Hash: connections that have logged in with another password or token are closed
 	Permissions *Permissions // nil keeps the current permissions
 }
@@ -189,9 +206,9 @@ func (f *File) Set(name string, change Change) []byte {
 
 	hash := change.Hash
 	revokesOldLogins := change.Close
-	if hash == "" && old != nil {
+	if old != nil && (hash == "" || hash == old.hash) {
 		hash = old.hash
-		revokesOldLogins = old.revokesOldLogins
+		revokesOldLogins = revokesOldLogins || old.revokesOldLogins
 	}
 	if revokesOldLogins {
 		hash = revokeMark + hash

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,8 @@ func passwdCommand() cli.Command {
 		Short: "manage users",
 		Help: `Adds USER to FILE or changes the user's password, creating FILE if necessary. On a terminal it
 prompts for the password twice; otherwise it reads the first line of standard input. Only a hash
-is stored. By default, a running server reloads FILE within three seconds.
+is stored, and it stays if the password is the same. The command prints the user's permissions.
+By default, a running server reloads FILE within three seconds.
 
 RIGHTS is a space-separated list of VERBS=QUEUES. A trailing * matches any suffix of a queue name.
   put        enqueue messages
@@ -108,7 +110,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 		return fmt.Errorf("passwd: %w", err)
 	}
 
-	outcome, err := options.updateAuthFile(path, user, change)
+	outcome, permissions, err := options.updateAuthFile(path, user, change)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
@@ -118,9 +120,9 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 			"if you mistyped the name, remove the new user with -delete\n", user)
 	}
 
-	message := fmt.Sprintf("user %s %s; by default, a running server reloads %s within three seconds\n", user, outcome, path)
-	if steps := setup.StepsAfterEdit(path); steps != "" {
-		message = fmt.Sprintf("user %s %s; this takes effect only after you %s\n", user, outcome, steps)
+	message := describeOutcome(path, user, outcome)
+	if !options.remove {
+		message += describePermissions(permissions)
 	}
 	if token == "" {
 		_, err = io.WriteString(stdout, message)
@@ -132,6 +134,25 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 		" memcached clients as the password of %s.\n", message, user)
 	_, err = fmt.Fprintln(stdout, token)
 	return err
+}
+
+// describeOutcome returns a line that says what has happened to user, and when that takes effect.
+func describeOutcome(path, user, outcome string) string {
+	if outcome == "unchanged" {
+		return fmt.Sprintf("user %s unchanged\n", user)
+	}
+	if steps := setup.StepsAfterEdit(path); steps != "" {
+		return fmt.Sprintf("user %s %s; this takes effect only after you %s\n", user, outcome, steps)
+	}
+	return fmt.Sprintf("user %s %s; by default, a running server reloads %s within three seconds\n", user, outcome, path)
+}
+
+// describePermissions returns a line with a user's permissions, which are nil if nobody has chosen any.
+func describePermissions(permissions *access.Permissions) string {
+	if permissions == nil {
+		return "permissions: all=* (full access; limit it with -rights)\n"
+	}
+	return fmt.Sprintf("permissions: %s\n", permissions)
 }
 
 // prepareChange validates the auth file, and builds the change to user that the flags request, which may prompt for a
@@ -148,34 +169,45 @@ func (o *passwdFlags) prepareChange(
 	if o.remove {
 		return access.Change{}, "", nil
 	}
-	return o.buildChange(file.Has(user), stdin, stderr)
+	return o.buildChange(file, user, stdin, stderr)
 }
 
 // updateAuthFile rereads, changes and replaces the auth file while it holds a lock on the file's directory. outcome is
-// "added", "changed" or "removed".
-func (o *passwdFlags) updateAuthFile(path, user string, change access.Change) (outcome string, err error) {
+// "added", "changed", "unchanged" or "removed". permissions are those that the user has afterwards.
+func (o *passwdFlags) updateAuthFile(
+	path, user string, change access.Change,
+) (outcome string, permissions *access.Permissions, err error) {
 	// Lock the directory, because the file is replaced and may not exist yet.
 	lock, err := lockDirectory(filepath.Dir(path))
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", cli.WithCode(cli.ExitCreate, err)
+		return "", nil, cli.WithCode(cli.ExitCreate, err)
 	}
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 	defer lock.Close()
 
 	mayCreate := !o.remove
 	file, err := readUsers(path, mayCreate)
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 
 	text, outcome, err := o.editUsers(file, path, user, change)
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 
-	return outcome, datadir.WriteFile(path, text)
+	permissions = cmp.Or(change.Permissions, file.Permissions(user))
+	if outcome == "unchanged" {
+		return outcome, permissions, nil
+	}
+
+	err = datadir.WriteFile(path, text)
+	if errors.Is(err, syscall.EBUSY) {
+		err = fmt.Errorf("%w; a file that is mounted alone cannot be replaced, so mount its directory", err)
+	}
+	return outcome, permissions, err
 }
 
 // editUsers adds, changes or removes user, and returns the auth file's new text and a word for what it has done. It
@@ -201,10 +233,13 @@ func (o *passwdFlags) editUsers(
 		return nil, "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, tooLarge))
 	}
 
-	if exists {
-		return text, "changed", nil
+	switch {
+	case !exists:
+		return text, "added", nil
+	case bytes.Equal(text, file.Set(user, access.Change{})):
+		return text, "unchanged", nil
 	}
-	return text, "added", nil
+	return text, "changed", nil
 }
 
 // lockDirectory waits for an exclusive lock on dir. Closing the result releases it.
@@ -242,10 +277,10 @@ func readUsers(path string, mayCreate bool) (*access.File, error) {
 	return file, nil
 }
 
-// buildChange builds the change that the flags request, and reads a password if one is needed. exists reports whether
-// the user is already in the file. token is the newly generated token, or "" without -token.
+// buildChange builds the change to user that the flags request, and reads a password if one is needed. token is the
+// newly generated token, or "" without -token.
 func (o *passwdFlags) buildChange(
-	exists bool, stdin *os.File, stderr io.Writer,
+	file *access.File, user string, stdin *os.File, stderr io.Writer,
 ) (change access.Change, token string, err error) {
 	change.Permissions = o.permissions
 	change.Close = o.closeConnections
@@ -256,7 +291,7 @@ func (o *passwdFlags) buildChange(
 	}
 
 	onlyPermissions := change.Permissions != nil && !o.closeConnections
-	if exists && onlyPermissions {
+	if file.Has(user) && onlyPermissions {
 		return change, "", nil // the user keeps the password or token
 	}
 
@@ -264,7 +299,14 @@ func (o *passwdFlags) buildChange(
 	if err != nil {
 		return change, "", err
 	}
-	change.Hash, err = access.HashPassword(password)
+
+	// A new hash would end the user's sessions, and make the other nodes of a cluster take the password for a revoked one.
+	change.Hash = file.MatchingHash(user, password)
+	if change.Hash == "" {
+		change.Hash, err = access.HashPassword(password)
+	} else if o.closeConnections {
+		fmt.Fprintf(stderr, "qserver: warning: %s already has this password, so the connections that use it stay open\n", user)
+	}
 	return change, "", err
 }
 
