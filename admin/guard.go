@@ -75,38 +75,6 @@ func allowedHost(header string, hosts map[string]bool) bool {
 	return err == nil && addr.Unmap().IsLoopback()
 }
 
-// proxied reports whether a request has a header that proxies add, or uses HTTP/1.0. By default, nginx adds no such
-// header, but spoke that version before 1.29.7. Its later requests cannot be told from a local client's.
-func proxied(r *http.Request) bool {
-	for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via"} {
-		if r.Header.Get(name) != "" {
-			return true
-		}
-	}
-
-	if r.ProtoAtLeast(1, 1) {
-		return false
-	}
-
-	// Kyoto Tycoon's clients may speak HTTP/1.0 too, and cannot log in. Their reads show only statistics, and a request
-	// without a Host header is not from a proxy.
-	if strings.HasPrefix(r.URL.Path, routes.RPCPrefix) {
-		return r.Host != "" && routes.Find(r.Method, r.URL).Sensitive()
-	}
-	return true
-}
-
-// isLocalRequest reports whether a request comes from a loopback address. Proxied requests do not count as local.
-func isLocalRequest(r *http.Request) bool {
-	remote, err := netip.ParseAddrPort(r.RemoteAddr)
-	if err != nil {
-		return false
-	}
-
-	isLoopback := remote.Addr().Unmap().IsLoopback()
-	return isLoopback && !proxied(r)
-}
-
 // hostName returns the name in a Host header in lower case, without its port, brackets or trailing dot.
 func hostName(header string) string {
 	name := header

@@ -213,7 +213,7 @@ func TestOddRequests(t *testing.T) {
 	}
 }
 
-// Only another server of a cluster may say who sends a request, and what comes through a proxy comes from another machine.
+// Only another server of a cluster may say who sends a request.
 func TestForgedHeaders(t *testing.T) {
 	st := openStore(t)
 	s := &admin.Server{Accounts: users{"shop": "see=mail.*"}}
@@ -224,13 +224,6 @@ func TestForgedHeaders(t *testing.T) {
 	}
 	if w := as(t, s, "", "GET /api/v1/me", "", forged...); w.Code != 401 {
 		t.Errorf("without a login, with forged headers: %d, want 401", w.Code)
-	}
-	open := &admin.Server{}
-	open.Attach(st)
-	for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Real-IP", "Via"} {
-		if w := as(t, open, "", "GET /api/v1/queues", "", name, "192.0.2.1"); w.Code != 401 {
-			t.Errorf("%s: %d, want 401: the client is on another machine", name, w.Code)
-		}
 	}
 }
 

@@ -57,8 +57,8 @@ func (s *Server) demandLogin(w http.ResponseWriter, r *http.Request) (from sende
 		s.writeUnauthorized(w, r, "log in as a user of this server")
 		return sender{}, false
 	case fromBrowser(r) && proxied(r):
-		s.writeUnauthorized(w, r, "requests through a proxy need a login, and the server has no users:"+
-			" start it with -auth-file, or with -insecure to show statistics only")
+		s.writeUnauthorized(w, r, "requests through a proxy, or under another name than localhost, need a login,"+
+			" and the server has no users: start it with -auth-file, or with -insecure to show statistics only")
 		return sender{}, false
 	}
 	return s.authenticateSecret(w, r)
