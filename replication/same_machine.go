@@ -6,8 +6,10 @@ import (
 	"slices"
 )
 
-// onThisMachine reports whether the peer of a connection, given as IP:port, has one of this machine's addresses.
-// interfaces is net.InterfaceAddrs, except in tests.
+// OnThisMachine reports whether the peer of a connection, given as IP:port, has one of this machine's addresses.
+func OnThisMachine(peer string) bool { return onThisMachine(peer, net.InterfaceAddrs) }
+
+// onThisMachine implements OnThisMachine. interfaces is net.InterfaceAddrs, except in tests.
 //
 // Comparing the two ends of the connection would not do: Linux connects to a secondary address from the primary one.
 func onThisMachine(peer string, interfaces func() ([]net.Addr, error)) bool {
