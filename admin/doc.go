@@ -14,10 +14,11 @@
 //
 // # Request path
 //
-//	Server.guard          refuses requests for other hosts, and those of foreign web pages
-//	Server.findEndpoint   looks up the request's row in the table of package admin/routes
-//	Server.authenticate   identifies the sender, as the row requires
-//	Server.serve          refuses a request without a row, forwards it to the leader, or checks the permission and calls the handler
+//	Server.checkEncryption   refuses plaintext from other machines, if the listener comes from OfferTLS
+//	Server.guard             refuses requests for other hosts, and those of foreign web pages
+//	Server.findEndpoint      looks up the request's row in the table of package admin/routes
+//	Server.authenticate      identifies the sender, as the row requires
+//	Server.serve             refuses a request without a row, forwards it to the leader, or checks the permission and calls the handler
 //
 // api/openapi.yaml is the OpenAPI spec, and docs/http.md is the reference manual.
 //

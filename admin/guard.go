@@ -26,7 +26,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 		header.Set("X-Frame-Options", "DENY")
 
 		allowed := allowedHost(r.Host, s.hosts)
-		if !allowed && s.AllowHost != nil {
+		if !allowed && s.AllowHost != nil && r.TLS != nil {
 			allowed = s.AllowHost(hostName(r.Host))
 		}
 		if !allowed {

@@ -66,12 +66,12 @@ func withLocalServer(args, environ []string, systemFile string) ([]string, error
 	// The packages and the image install a system file on every host, also where no server runs. As long as it leads only
 	// to the default address, it must not override QSERVER_URL.
 	address := remote.Reachable(cfg.Admin)
-	if cli.Getenv(environ, "QSERVER_CONFIG") == "" && address == remote.DefaultAddress && !cfg.AdminTLS() {
+	if cli.Getenv(environ, "QSERVER_CONFIG") == "" && address == remote.DefaultAddress && !cfg.AdminTLSOnly() {
 		return environ, nil
 	}
 
 	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+address)
-	if cfg.AdminTLS() {
+	if cfg.AdminTLSOnly() {
 		ownCertificate := cmp.Or(cfg.TLSCert, cfg.TLSIssuerCert)
 		caFile := cmp.Or(cfg.AdminCA, ownCertificate)
 		environ = append(environ, "QSERVER_ADMIN_CA="+caFile)

@@ -29,7 +29,11 @@ func Conn(ctx context.Context) net.Conn {
 // finds that out only in the background, and may not have ended the context yet.
 func OfRequest(ctx context.Context) (hungUp bool) {
 	conn := Conn(ctx)
-	if encrypted, ok := conn.(interface{ NetConn() net.Conn }); ok {
+	for {
+		encrypted, ok := conn.(interface{ NetConn() net.Conn })
+		if !ok {
+			break
+		}
 		conn = encrypted.NetConn()
 	}
 	if transport, ok := conn.(*tlswire.Transport); ok {

@@ -52,10 +52,13 @@ func SharedDefaults() map[string]string {
 	return defaults.config.Shared()
 }
 
-// tlsPortsText returns the ports that use TLS. Unlike TLSPorts, it is "none" without a certificate.
+// tlsPortsText returns the ports that accept only TLS: listen, admin, both or none.
 func (c *Config) tlsPortsText() string {
-	if !c.hasCertificate() {
+	switch {
+	case !c.hasCertificate():
 		return "none"
+	case !c.AdminTLSOnly():
+		return "listen"
 	}
 	return c.TLSPorts
 }

@@ -34,14 +34,12 @@ func (s *Server) PortWarnings() (warnings []string) {
 	return warnings
 }
 
-// unencryptedWarning returns the warning for a port that receives passwords without TLS. It names the flags that would
+// unencryptedWarning returns the warning for a port that receives passwords without TLS. It names the flag that would
 // turn TLS on.
 func (s *Server) unencryptedWarning(port endpoint) string {
-	remedy := "-tls-cert and -tls-ports both"
-	if s.credentials.certificates != nil {
-		remedy = "-tls-ports both"
-	} else if port.flag == "listen" {
-		remedy = "-tls-cert"
+	remedy := "-tls-cert"
+	if s.config.ListenTLS() || s.config.AdminTLS() { // only the other port uses the certificate
+		remedy = "-tls-ports auto"
 	}
 
 	return fmt.Sprintf("passwords are sent unencrypted: -%s is not a loopback address and does not use TLS (%s)",

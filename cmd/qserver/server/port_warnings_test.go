@@ -25,7 +25,8 @@ func TestPortWarnings(t *testing.T) {
 		"-listen q1:1":                               "-listen q1:1 resolves to the loopback address 127.0.1.1.*",
 		"-admin q1:1":                                "-admin q1:1 resolves to the loopback .*",
 		public:                                       "passwords .* -listen .*\npasswords .* -admin .*",
-		certified:                                    "passwords .* -admin .*-tls-ports both.",
+		certified:                                    "",
+		certified + " -tls-ports listen":             "passwords .* -admin .*-tls-ports auto.",
 		certified + " -tls-ports admin":              "passwords .* -listen .*",
 		certified + " -tls-ports both":               "",
 	} {

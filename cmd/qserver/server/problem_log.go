@@ -35,7 +35,7 @@ func (s *instance) withAdminFlag(command string) string {
 // name and the CA.
 func (s *instance) addressForCommands() string {
 	host, port, err := net.SplitHostPort(s.AdminAddr())
-	if err != nil || s.config.AdminTLS() {
+	if err != nil || s.config.AdminTLSOnly() {
 		return ""
 	}
 
