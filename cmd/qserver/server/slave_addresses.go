@@ -31,7 +31,7 @@ func (s *instance) ownAddresses() (addresses []string) {
 	adminHost, _, _ := net.SplitHostPort(s.config.Admin)
 	chosen := append(slices.Clone(s.config.AdminHosts), adminHost)
 	var others []string
-	if hostname, _ := os.Hostname(); !boundIP.IsLoopback() || s.config.AdminTLS() {
+	if hostname, _ := os.Hostname(); !boundIP.IsLoopback() || s.config.AdminTLSOnly() {
 		others = append(others, hostname)
 	}
 	if s.config.AdminTLS() { // a certificate need not cover any IP address
@@ -40,7 +40,7 @@ func (s *instance) ownAddresses() (addresses []string) {
 
 	isUseless := func(name string) bool {
 		return name == "" || strings.Contains(name, "*") || net.ParseIP(name).IsUnspecified() ||
-			s.config.AdminTLS() && !s.credentials.certificates.covers(name)
+			s.config.AdminTLSOnly() && !s.credentials.certificates.covers(name)
 	}
 	chosen = slices.DeleteFunc(chosen, isUseless)
 
