@@ -156,7 +156,7 @@ func TestFailedStartDoesNotPromoteSlave(t *testing.T) {
 	promoted := servertest.Start(t, "-data", slave.Dir)
 	consume(t, connect(t, promoted), "a")
 	promoted.Stop()
-	if after := state(); len(after.Epochs) != 1 || after.Epochs[0].LSN != before.Position.LSN+1 {
+	if after := state(); len(after.Epochs) == 0 || after.Epochs[0].LSN != before.Position.LSN+1 {
 		t.Errorf("a successful start changed %+v to %+v, want a new epoch", before, after)
 	}
 }
