@@ -114,3 +114,18 @@ func TestStoredActionsKeepTheirMeaning(t *testing.T) {
 		}
 	}
 }
+
+// Release 2.0 takes "customer 4711" only for a phrase, so its action must not go on to select by field.
+func TestSearchKeepsTheMeaningOfRelease20(t *testing.T) {
+	filter := MessageFilter{Search: "customer 4711"}
+	for value, want := range map[string]bool{
+		`[[[{"Selected":null,"Spared":null}]]]`:                false,
+		string(encodeIDs(&ActionRequest{Filter: filter}, nil)): true,
+	} {
+		resumed := ActionRequest{Filter: filter}
+		_, err := decodeIDs([]byte(value), &resumed)
+		if got := resumed.Filter.search().Check([]byte(`{"customer":4711}`), 0).Matched; got != want || err != nil {
+			t.Errorf("%s: selects by field: got %v, %v; want %v", value, got, err, want)
+		}
+	}
+}

@@ -42,6 +42,10 @@ type Search struct {
 	queryLooksEncoded bool // hasUnprintable is set, or it contains encodingSyntax
 	hasNeutralSyntax  bool // it contains neutralSyntax
 	phraseOnly        bool // it is not taken for a match row
+
+	row        *Search // the text as a match row, if it has another separator: see withRow
+	valueWord  string  // a normalized word of that row's value, or ""
+	valueFolds bool    // valueWord has letters whose case is ignored
 }
 
 // encodingSyntax matches a backslash, and the punctuation of serialized PHP.
@@ -79,7 +83,7 @@ func (s Search) compile() Search {
 	for i := 1; i < len(s.pattern); i++ {
 		s.borders[i+1] = s.advance(s.borders[i], s.pattern[i])
 	}
-	return s
+	return s.withRow()
 }
 
 // normalize returns text in the form that the search compares: unescaped, and in lower case if it ignores case.
@@ -91,18 +95,18 @@ func (s Search) normalize(text string) string {
 	return text
 }
 
-// Text returns what every match contains, once its escapes are decoded, either as the ID or in the line "CLASS ARGUMENTS".
+// Text returns the text whose words every match contains, once its escapes are decoded, as the ID or in "CLASS ARGUMENTS".
 // A Celery task may spell null, true and false as Python does.
 func (s Search) Text() string { return s.pattern }
 
 // Matches reports whether the text is the job's ID, or occurs in the line of its class and displayed arguments. Without a class,
 // the arguments are a plain body.
 func (s Search) Matches(class, id, arguments string) bool {
-	if s.isID(id) {
+	if s.isID(id) || (s.row != nil && s.row.Matches(class, id, arguments)) {
 		return true
 	}
 	if class == "" {
-		return s.In(arguments)
+		return s.In(arguments) || s.findRow([]byte(arguments)).Matched
 	}
 
 	const isFormattedJob = true
@@ -146,6 +150,9 @@ func (o occurrence) ok() bool { return o.end > 0 }
 // result is zero if there is none. isFormattedJob means that text is not a raw body, but a job formatted for display,
 // such as `Greet "Hello\nAnn"`, whose double-quoted strings are decoded even outside of JSON.
 func (s Search) findInText(text string, isFormattedJob bool) occurrence {
+	if !s.mayHaveValue(text) { // the phrase has that word too
+		return occurrence{}
+	}
 	if !mayBeEncoded(text) {
 		return s.findInDecoded(text)
 	}

@@ -17,39 +17,44 @@ type Result struct {
 // Check searches a whole body, whose message has the given client flags, in linear time. Of a framework's job it searches the ID,
 // class and arguments, but not the envelope, whose options would match by chance. It leaves Field and Excerpt empty.
 func (s Search) Check(body []byte, flags uint32) Result {
-	found, unread := s.findInBody(body, flags)
+	found, searched, unread := s.findInBody(body, flags)
 	matched := found.ok() || s.findRow(body).Matched
+	if !matched && s.row != nil && (unread || s.mayHaveValue(searched)) {
+		matched = s.row.Check(body, flags).Matched
+	}
 	return Result{Matched: matched, Unread: unread && !matched}
 }
 
 // findInBody returns the first occurrence of the search text in a message's body. For a framework's job, it searches
 // the ID, class and arguments. flags are the message's memcached flags. If it finds nothing, unread reports whether a
-// part of the body could not be searched, for example because it is encrypted.
-func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread bool) {
+// part of the body could not be searched, for example because it is encrypted, and searched is the text that it has read.
+func (s Search) findInBody(body []byte, flags uint32) (found occurrence, searched string, unread bool) {
 	parsed := parse(body)
 	if parsed == nil {
-		return s.findInPlainBody(body, flags)
+		searched = string(body)
+		found, unread = s.findInPlainBody(body, searched, flags)
+		return found, searched, unread
 	}
 	if s.isID(printableName(parsed.id)) {
-		return wholeLineOccurrence(parsed.id), false
+		return wholeLineOccurrence(parsed.id), "", false
 	}
 
 	classAndArguments := parsed.decodedText(len(body)) // the body's size bounds the text's
 	found = s.findInDecoded(classAndArguments)
 	unread = parsed.hasUnsearchableParts()
 	if found.ok() {
-		return found, unread
+		return found, classAndArguments, unread
 	}
 
 	// Applications write a kind's body themselves, so a search may quote it. The parser may also have left a part of it.
 	if parsed.framework == kindFramework && (unread || strings.Contains(s.query, `"`)) {
-		if found, _ := s.findInPlainBody(body, flags); found.ok() {
-			return found, false
+		if found, _ := s.findInPlainBody(body, string(body), flags); found.ok() {
+			return found, classAndArguments, false
 		}
 	}
 
 	// The search text may be written as a listing displays a value, such as Hello\nAnn for two lines.
-	return s.findInDisplayedForms(parsed, body), unread
+	return s.findInDisplayedForms(parsed, body), classAndArguments, unread
 }
 
 // hasUnsearchableParts reports whether the text that fullText has returned lacks some of the job's values.
@@ -134,9 +139,8 @@ func (l *lineWriter) writeOmittedLines() {
 }
 
 // findInPlainBody searches a body in which no framework's job was recognized. unread means that the body could not be
-// searched reliably, so it may contain the query even if nothing is found.
-func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, unread bool) {
-	text := string(body)
+// searched reliably, so it may contain the query even if nothing is found. text is body as a string.
+func (s Search) findInPlainBody(body []byte, text string, flags uint32) (found occurrence, unread bool) {
 	binary := isBinary(text, flags)
 
 	switch {

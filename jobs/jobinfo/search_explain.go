@@ -24,11 +24,16 @@ const maxFields = 100
 // Explain searches a body and reports the first match with its Field and Excerpt. It costs more than Check, so use it
 // for the jobs that are displayed.
 func (s Search) Explain(body []byte, flags uint32) Result {
+	if s.row != nil {
+		if result := s.row.Explain(body, flags); result.Matched {
+			return result
+		}
+	}
 	if row := s.findRow(body); row.Matched {
 		return row
 	}
 
-	found, unread := s.findInBody(body, flags)
+	found, _, unread := s.findInBody(body, flags)
 	if !found.ok() {
 		return Result{Unread: unread} // whether a part of the body could not be searched
 	}
@@ -41,6 +46,9 @@ func (s Search) Explain(body []byte, flags uint32) Result {
 // Fields lists the fields in which a matching body has the text, each once. The name "" stands for a match outside of
 // any named field.
 func (s Search) Fields(body []byte) []string {
+	if s.row != nil && s.row.Check(body, 0).Matched {
+		return s.row.Fields(body)
+	}
 	if row := s.findRow(body); row.Matched {
 		return []string{row.Field}
 	}

@@ -6,18 +6,21 @@ import "strings"
 // not contain that text, so a search also compares it with the path and the whole value of each field.
 const rowSeparator = ": "
 
-// MayBeRow reports whether the text has the form of a match row.
-func (s Search) MayBeRow() bool { return !s.phraseOnly && strings.Contains(s.pattern, rowSeparator) }
+// MayBeRow reports whether the text has the form of a match row, with any separator.
+func (s Search) MayBeRow() bool { return s.row != nil || s.isRow() }
 
-// PhraseOnly returns a search that never takes its text for a match row, as in release 1.6.
+// isRow reports whether the text has the form in which a listing displays a match row.
+func (s Search) isRow() bool { return !s.phraseOnly && strings.Contains(s.pattern, rowSeparator) }
+
+// PhraseOnly returns a search that never takes its text for a match row. Release 1.6 never did, and 2.0 only with ": ".
 func (s Search) PhraseOnly() Search {
 	s.phraseOnly = true
-	return s
+	return s.withRow()
 }
 
 // findRow returns the field of a body for which a listing could display the search text as its match row.
 func (s Search) findRow(body []byte) Result {
-	if !s.MayBeRow() {
+	if !s.isRow() {
 		return Result{}
 	}
 

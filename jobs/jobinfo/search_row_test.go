@@ -80,3 +80,84 @@ func TestFields(t *testing.T) {
 		}
 	}
 }
+
+func TestAnySeparatorSelectsLikeARow(t *testing.T) {
+	const model = `O:5:"Order":2:{s:10:"primaryKey";s:2:"id";s:10:"attributes";a:2:{s:2:"id";i:1;s:5:"cents";i:4711;}}`
+	laravel := func(command string) string {
+		return fmt.Sprintf(`{"uuid":"u","displayName":"J","job":"j","data":{"commandName":"J","command":%q}}`, command)
+	}
+	celery := func(kwargs string) string { return shortenedTask("application/json", `[[], `+kwargs+`, {}]`) }
+
+	for _, tt := range []struct {
+		name, value, body string
+		want              bool
+	}{
+		{"customer", "4711", `{"customer":4711}`, true},
+		{"customer", "4711", `a:1:{s:8:"customer";i:4711;}`, true},
+		{"customer", "4711", "Dear customer: 4711 is your number", true},
+		{"customer", "4711", railsJob(map[string]any{"customer": 4711}), true},
+		{"customer", "4711", laravel(serializedObject("J", "customer", "i:4711;")), true},
+		{"customer", "4711", celery(`{"customer": 4711}`), true},
+		{"order.cents", "4711", `{"order":{"cents":4711}}`, true},
+		{"order.cents", "4711", laravel(serializedObject("J", "order", model)), true},
+		{"name", "Ann Lee", railsJob(map[string]any{"name": "Ann Lee"}), true},
+		{"name", "Ann", `{"name":"\u0041nn"}`, true},
+		{"氏名", "山田", `{"氏名":"\u5c71\u7530"}`, true},
+		{"url", "https://a.example/?b=c", `{"url":"https:\/\/a.example\/?b=c"}`, true},
+		{"cc", "null", celery(`{"cc": null}`), true},
+		{"city", "Zürich", `{"city":"Zürich"}`, true},
+		{"customer", "4711", `{"customer":47110}`, false},
+		{"customer", "4711", `{"customer":1,"cents":4711}`, false},
+		{"customer", "4711", railsJob(map[string]any{"customer": 1, "cents": 4711}), false},
+	} {
+		body := []byte(tt.body)
+		row := NewSearch(tt.name + ": " + tt.value)
+
+		for _, separator := range []string{": ", " ", "=", " = ", ":"} {
+			text := tt.name + separator + tt.value
+			for _, search := range []Search{NewSearch(text), NewSearch(strings.ToUpper(text)).IgnoringCase()} {
+				if got := search.Check(body, 0).Matched; got != tt.want {
+					t.Errorf("%q in %s: got %v, want %v", search.query, body, got, tt.want)
+				}
+			}
+
+			if got, want := NewSearch(text).Explain(body, 0), row.Explain(body, 0); got != want {
+				t.Errorf("%q in %s is explained as %+v, want %+v", text, body, got, want)
+			}
+			if got, want := NewSearch(text).Fields(body), row.Fields(body); tt.want && !slices.Equal(got, want) {
+				t.Errorf("%q in %s has the fields %q, want %q", text, body, got, want)
+			}
+		}
+	}
+}
+
+func TestAnySeparatorInTheJobLog(t *testing.T) {
+	for _, text := range []string{"customer: 4711", "customer 4711", "customer=4711"} {
+		for class, arguments := range map[string]string{"MailJob": "{customer: 4711}", "": `{"customer":4711}`} {
+			if !NewSearch(text).Matches(class, "", arguments) {
+				t.Errorf("%q does not find %s %s", text, class, arguments)
+			}
+			if other := strings.Replace(arguments, "4711", "47110", 1); NewSearch(text).Matches(class, "", other) {
+				t.Errorf("%q finds %s %s", text, class, other)
+			}
+		}
+	}
+}
+
+func BenchmarkSearchOfTwoWords(b *testing.B) {
+	arguments := map[string]any{"customer": 1234, "note": strings.Repeat("Some words. ", 20)}
+	for name, body := range map[string]string{
+		"rails": railsJob(arguments),
+		"json":  fmt.Sprintf(`{"customer":1234,"note":%q}`, arguments["note"]),
+		"text":  fmt.Sprint(arguments["note"]),
+	} {
+		for _, text := range []string{"customer 4711", "Ann Lee"} {
+			b.Run(name+"/"+text, func(b *testing.B) {
+				search, body := NewSearch(text).IgnoringCase(), []byte(body)
+				for b.Loop() {
+					search.Check(body, 0)
+				}
+			})
+		}
+	}
+}
