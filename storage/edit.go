@@ -209,12 +209,16 @@ func (sess *Session) replaceLocked(r *replacement, checksum uint32) (id uint64, 
 		return sess.storeLocked(q, req, msg, live, dedupUntil), nil
 	}
 
-	// In this order, a crash between the two records loses neither job.
-	sess.stageEnqueueLocked(q, req, msg, dedupUntil)
 	if live.Message != nil {
-		sess.cancelLocked(live, queue.FateReplaced)
-	} else if op, ok := s.ix.ProposeDiscard(q, queue.LaneDead, &r.rows[0], queue.Deleted); ok {
-		op.Fate = queue.FateReplaced
+		sess.stageInPlaceOfLocked(q, req, msg, live, dedupUntil)
+		return msg.ID, nil
+	}
+
+	// The original is a dead letter. In this order, a crash between the two records loses neither job.
+	req.replaces = original.ID
+	sess.stageEnqueueLocked(q, req, msg, dedupUntil)
+	if op, ok := s.ix.ProposeDiscard(q, queue.LaneDead, &r.rows[0], queue.Deleted); ok {
+		op.Fate, op.Counterpart = queue.FateReplaced, msg.ID
 		sess.stageLocked(&op, nil)
 		sess.awaitOnCommitLocked(op.LSN)
 	}

@@ -245,10 +245,19 @@ func (k *jobLogTest) wantEvents(id uint64, want string) {
 	synctest.Wait()
 	k.ok(storage.Flush(k.s))
 
+	events := k.log.takeEvents()
+	who := func(other uint64) string { return cmp.Or(map[uint64]string{id: "job", 0: "none"}[other], "new") }
+
 	var got []string
-	for _, e := range k.log.takeEvents() {
-		who := map[uint64]string{id: "job", 0: "none"}[e.ID]
-		words := fmt.Sprintf("%s %s %s %s %s", cmp.Or(who, "new"), e.Outcome, e.Queue, e.Error, e.Body)
+	for _, e := range events {
+		reason := string(e.Error)
+		for _, named := range events {
+			if start, ok := strings.CutSuffix(reason, fmt.Sprint("_", named.ID)); ok {
+				reason = start + "_" + who(named.ID)
+			}
+		}
+
+		words := fmt.Sprintf("%s %s %s %s %s", who(e.ID), e.Outcome, e.Queue, reason, e.Body)
 		got = append(got, strings.Join(strings.Fields(words), " "))
 	}
 	k.wantPrinted("the events", strings.Join(got, ", "), want)
@@ -279,13 +288,13 @@ func TestEachEndWithoutAnAttemptIsRecorded(t *testing.T) {
 		want string
 	}{
 		"expiry":            {ttl, expire, kept},
-		"edit of expired":   {ttl, func(k test) { expire(k); edit(k) }, kept + ", new enqueued q edited, job replaced q"},
+		"edit of expired":   {ttl, func(k test) { expire(k); edit(k) }, kept + ", new enqueued q replaces_job edited, job replaced q replaced_by_new"},
 		"delete of expired": {ttl, func(k test) { expire(k); k.ok(k.c.DeleteDead(q, id)) }, kept + ", job deleted q"},
 		"cancel":            {withKey, func(k test) { k.wantCancel("key", 1) }, "job canceled q"},
 		"key":               {withKey, func(k test) { k.set("key", "b") }, "job replaced q, job enqueued q b"},
-		"key and delay":     {withKey, func(k test) { k.setLater("key", "b", time.Hour) }, "new enqueued q b, job replaced q"},
+		"key and delay":     {withKey, func(k test) { k.setLater("key", "b", time.Hour) }, "new enqueued q replaces_job b, job replaced q replaced_by_new"},
 		"key while running": {withKey, func(k test) { k.pick = k.lease(); k.set("key", "b"); k.end(queue.Report{}) }, "new enqueued q b, job replaced q"},
-		"edit":              {plain, edit, "new enqueued q edited, job replaced q"},
+		"edit":              {plain, edit, "new enqueued q replaces_job edited, job replaced q replaced_by_new"},
 		"retry in place":    {plain, func(k test) { k.retry(k.lease(), nextRun("b", time.Hour), "no") }, "job enqueued q b"},
 		"same key":          {withKey, func(k test) { k.try(keyed(storage.PutAdd, "key", "b"), storage.ErrKeyExists) }, "none duplicate q same_job_key b"},
 		"same dedup ID":     {withKey, func(k test) { k.try(storage.PutRequest{Body: []byte("b"), Dedup: []byte("dedup")}, nil) }, "none duplicate q same_dedup_id b"},

@@ -227,7 +227,12 @@ func (sess *Session) commitCancels() error {
 func (sess *Session) cancelLocked(msg queue.Keyed, fate queue.Fate) {
 	op := sess.store.ix.ProposeCancel(msg)
 	op.Fate = fate
-	sess.stageLocked(&op, nil)
+	sess.stageCancellationLocked(&op)
+}
+
+// stageCancellationLocked stages op, which removes a message, with the guarantees of cancelLocked.
+func (sess *Session) stageCancellationLocked(op *queue.Op) {
+	sess.stageLocked(op, nil)
 	sess.awaitOnCommitLocked(op.LSN)
 	sess.readAfterLSN = op.LSN // the session's next get must see the removal
 }

@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"strconv"
+
 	"qserver/internal/apitypes"
 	"qserver/jobs/attempts"
 	"qserver/storage/settings"
@@ -30,7 +32,6 @@ type event struct{ outcome, reason string }
 var fateEvents = [...]event{
 	FateCanceled:      {outcome: apitypes.OutcomeCanceled},
 	FateBatchCanceled: {apitypes.OutcomeCanceled, apitypes.ReasonBatch},
-	FateReplaced:      {outcome: apitypes.OutcomeReplaced},
 	FateBuried:        {outcome: apitypes.OutcomeBuried},
 	FatePurged:        {outcome: apitypes.OutcomePurged},
 }
@@ -53,14 +54,25 @@ func (ix *Index) recordEvents(q *Queue, op *Op) {
 		trace, _ := op.Msg.Told()
 		ix.recordEvent(&attempts.Ended{
 			Queue: q.Name, ID: op.ID, Outcome: apitypes.OutcomeEnqueued, Trace: string(trace), Body: body, NoBody: body == nil,
+			Error: op.namingCounterpart(apitypes.ReasonReplaces),
 		})
 	}
+}
+
+// namingCounterpart returns the reason that consists of prefix and op.Counterpart, or nil if there is no counterpart.
+func (op *Op) namingCounterpart(prefix string) []byte {
+	if op.Counterpart == 0 {
+		return nil
+	}
+	return strconv.AppendUint([]byte(prefix), op.Counterpart, 10)
 }
 
 // departure returns the event with which op ends a job or takes it from its queue, or the zero value if there is none,
 // or if it is the outcome of an attempt.
 func (op *Op) departure() event {
 	switch {
+	case op.Fate == FateReplaced:
+		return event{apitypes.OutcomeReplaced, string(op.namingCounterpart(apitypes.ReasonReplacedBy))}
 	case op.Fate != 0:
 		return fateEvents[op.Fate]
 	case op.buriesExpired():
