@@ -36,6 +36,9 @@ type ActionRequest struct {
 	// them changes.
 	GroupLimit settings.GroupLimit `json:"GroupLimit,omitempty"`
 
+	// IncludeExpired keeps a Redrive from applying Filter.ForRedrive. Only the resulting filter is stored.
+	IncludeExpired bool `json:"-"`
+
 	Selection  string `json:"-"`                    // from SelectMessages with the same queue, state and filter: only the messages that it counted
 	SelectedMS int64  `json:"SelectedMS,omitempty"` // when the messages were counted, in Unix ms; set by StartAction
 }
@@ -165,7 +168,7 @@ func (s *Store) StartAction(ctx context.Context, req ActionRequest) (started Act
 		return Action{}, err
 	}
 
-	if req.Do == Redrive {
+	if req.Do == Redrive && !req.IncludeExpired {
 		req.Filter = req.Filter.ForRedrive(req.State)
 	}
 

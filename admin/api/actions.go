@@ -131,6 +131,8 @@ func (a *actionRequest) toStoreRequest(r *request) (request storage.ActionReques
 		Rate:      a.Rate,
 		KeepDue:   a.Do == "move" && state == storage.Delayed, // moved messages keep their due time
 		Selection: a.Selection,                                // a token for the messages of an earlier count
+
+		IncludeExpired: a.IncludeExpired,
 	}
 	if a.Expect != nil {
 		request.Expect = *a.Expect
@@ -256,6 +258,9 @@ func (a *actionRequest) String() string {
 	}
 	if limit, _ := parseOptionalGroupLimit(a.GroupLimit); limit != 0 {
 		fmt.Fprintf(&text, " (group_limit=%s)", limit)
+	}
+	if a.IncludeExpired {
+		text.WriteString(" (including expired)")
 	}
 
 	if a.Filter.Group != nil {
@@ -439,7 +444,7 @@ func purge(r *request, body *actionRequest) error {
 // validatePurge refuses the fields that a purge cannot honor.
 func (a *actionRequest) validatePurge() error {
 	selectsSome := a.State != "" || a.IDs != nil || a.filtered()
-	hasOptions := a.To != "" || a.Rate != 0 || a.GroupLimit != nil
+	hasOptions := a.To != "" || a.Rate != 0 || a.GroupLimit != nil || a.IncludeExpired
 	hasBothGuards := a.Selection != "" && a.Expect != nil
 
 	if selectsSome || hasOptions || hasBothGuards {

@@ -479,7 +479,7 @@ components:
     text: {name: filter, in: query, schema: {type: string}, description: "substring of the body, error or trace"}
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
     class: {name: class, in: query, schema: {type: string, minLength: 1}, description: "a job class, exactly as listed"}
-    search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the class and arguments or of a plain body; case-sensitive by default"}
+    search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the class and arguments or of a plain body, or a field and its value, as in customer=4711; case-sensitive by default"}
     failedUntil: {name: failed_until_ms, in: query, description: "only dead letters that died at or before this time, Unix ms; beside another selector, 0 counts as omitted", schema: {type: integer}}
     ignoreCase: {name: ignore_case, in: query, schema: {type: boolean}, description: "makes search ignore case; it affects no other parameter"}
     errorText: {name: filter, in: query, schema: {type: string}, description: "substring of the error or of a listed job class"}
@@ -1255,7 +1255,7 @@ components:
         attempt: {type: integer, description: "of this message; 0 for an event outside of any attempt, such as enqueued or expired"}
         class: {type: string}
         outcome: {enum: [succeeded, failed, handled, dead, skipped, released, abandoned, unconfirmed, removed, enqueued, duplicate, expired, canceled, replaced, purged, deleted, moved, buried]}
-        error: {type: string, description: "of an event, its reason: same_dedup_id, same_job_key, kept_as_dead_letter, batch_canceled or retention_ended"}
+        error: {type: string, description: "of an event, its reason: same_dedup_id, same_job_key, kept_as_dead_letter, batch_canceled, retention_ended, or replaces_ID and replaced_by_ID with the ID of the other message"}
         wait_ms: {type: integer}
         run_ms: {type: number}
         worker: {type: string}
@@ -1350,6 +1350,7 @@ components:
         ids: {type: array, items: {type: integer, format: int64}}
         group_limit: {type: [integer, string], description: "for move and redrive: the new limit of grouped messages, a number, ordered or none. A move of the state live to its own queue changes nothing else"}
         selection: {type: string, description: "from a count with the same state (live for purge) and filter: act only on the messages that it found"}
+        include_expired: {type: boolean, description: "for redrive and move: do not skip expired dead letters. Its selection must come from a count without redrive=true"}
         expect: {type: integer, minimum: 0, description: "required number of matches"}
         rate: {type: number, description: "maximum messages per second"}
         reason: {type: string, description: "recorded in the audit log"}

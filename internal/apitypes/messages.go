@@ -203,6 +203,8 @@ type ActionRequest struct {
 
 	Selection string `json:"selection,omitempty"` // from Count.Selection; limits the action to the messages that were counted
 
+	IncludeExpired bool `json:"include_expired,omitempty"` // a redrive or move does not skip expired dead letters
+
 	GroupLimit json.RawMessage `json:"group_limit,omitempty"` // the new one: a number or a string
 }
 
