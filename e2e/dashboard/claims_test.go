@@ -18,7 +18,7 @@ import (
 // TestDashboardShowsWhatHappens checks, in one browser, the pages whose claims a user acts on.
 func TestDashboardShowsWhatHappens(t *testing.T) {
 	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
+	s := harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB")
 	first := openBrowser(t, s)
 
 	for _, check := range []struct {
@@ -31,6 +31,11 @@ func TestDashboardShowsWhatHappens(t *testing.T) {
 		{"errors", checkErrorsOfOneClass},
 		{"download", checkFailedDownload},
 		{"year", checkYear},
+		{"numbers", checkNumbersAgree},
+		{"expired", checkExpiredAreOffered},
+		{"changes", checkChangesAreMarked},
+		{"dead edit", checkEditOfDeadLetter},
+		{"workers", checkWorkersFitOnPhone},
 	} {
 		t.Run(check.name, func(t *testing.T) {
 			b := newTab(t, first.ctx, s)
@@ -49,10 +54,71 @@ func checkEditsAreRefused(t *testing.T, b *browser, s *harness.Process) {
 		s.API(t, "POST queues/"+sample+"/messages", map[string]any{"body": string(body)})
 
 		b.open(fmt.Sprint("message?name=", sample, "&id=", s.First(t, sample, "ready")))
-		b.reads("its job would not run with the edited text")
+		b.shows("#forms + p", "its job would not run with the edited text", "delete this job")
 		if tabs := b.text("#forms"); strings.Contains(tabs, "Edit") {
 			t.Errorf("%s: the page offers %q, want no edit", sample, tabs)
 		}
+	}
+}
+
+func checkEditOfDeadLetter(t *testing.T, b *browser, s *harness.Process) {
+	bury(t, s, "edited", "x", "failed")
+	old := s.First(t, "edited", "dead")
+	b.open(fmt.Sprint("message?name=edited&id=", old))
+	b.click("Edit")
+	b.click("Save…")
+	b.wantText("dialog", "a worker can run it immediately")
+	b.click("Replace message")
+	b.reads("Enqueued as message")
+
+	b.open(fmt.Sprint("job-log?id=", old))
+	b.click(fmt.Sprint("by message ", s.First(t, "edited", "ready")))
+	b.reads(fmt.Sprint("replaces message ", old))
+}
+
+// checkChangesAreMarked expects a headline to follow the server, and a phone to say that the rows below it do not.
+func checkChangesAreMarked(t *testing.T, b *browser, s *harness.Process) {
+	b.as(look{"en", "light", true})
+	bury(t, s, "changing", "x", "first error")
+	b.open("dead?filter=changing")
+	headline := b.text("h1")
+	b.until(`!!(now => Date.now = () => now() + 60e3)(Date.now)`) // makes an update due
+
+	bury(t, s, "changing", "x", "second error")
+	b.until(`!document.querySelector('.resort').hidden`)
+	if got := b.text("h1"); got == headline {
+		t.Errorf("the headline still says %q", got)
+	}
+	b.wantText(".live", "List changed")
+	b.wantNoFaults()
+
+	b.click("The list has changed")
+	b.reads("second error")
+	b.wantText(".live", "Live")
+
+	b.open("search?search=x")
+	b.wantText(".live", "As of")
+}
+
+func checkWorkersFitOnPhone(t *testing.T, b *browser, s *harness.Process) {
+	const queue = "notifications_transactional_high_priority"
+	const name = "shop-worker-7d9f8c6b5d-x2x4q:4711"
+	job := set(queue, railsJob("Billing::SendInvoiceReminderJob", 1)) + "get " + queue + "\r\n"
+	work := fmt.Sprintf("ms %s/setname %d\r\n%s\r\n", queue, len(name), name) + job + set(queue+"/fail/bury", "no") + job
+	s.Talk(t, work+"quit\r\n")
+	fmt.Fprint(harness.MustDial(t, s.Addr), work)
+
+	b.as(look{"en", "light", true})
+	b.open("workers")
+	b.shows("table[aria-label=Connections]:has(.badge.stop)", name, "SendInvoiceReminderJob")
+	b.shows("table[aria-label^=Disconnected]:has(.badge.stop)", name)
+	b.wantNoFaults()
+}
+
+func (b *browser) wantNoFaults() {
+	b.t.Helper()
+	for _, fault := range b.faults() {
+		b.t.Errorf("%s: %s", b.at, fault)
 	}
 }
 

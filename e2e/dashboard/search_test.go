@@ -154,5 +154,5 @@ func checkDisplayedTime(b *browser) {
 func checkJobLogStaysLive(b *browser) {
 	b.open("job-log")
 	b.until(`window.oldNavigation = document.querySelector('#rail ul')`)
-	b.until(`!oldNavigation.isConnected && document.querySelector('.live.on')`)
+	b.until(`!oldNavigation.isConnected && document.querySelector('.live.once')`)
 }

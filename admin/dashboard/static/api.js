@@ -146,8 +146,7 @@ export async function act(name, body, all, on) {
   let a = await send('POST', of(name, '/actions'), body);
   let waiting = false,
     method = 'GET';
-  const changedBefore = all - (a.done + a.left + a.failed);
-  const tell = end => on({ ...a, all, skipped: changedBefore + a.failed, waiting, ...end });
+  const tell = end => on({ ...a, all, skipped: all - a.done - a.left, waiting, ...end });
   const follow = async () => {
     while (!a.ended) {
       await new Promise(next => setTimeout(next, 300));

@@ -1,7 +1,7 @@
 // @ts-check
 // The unfinished batches of all queues, or of one. A callback's queue need not exist yet.
 // With ?dead=ID, the page instead shows the queues that have dead members of that batch.
-import { h, t, tx, link, queueLink } from './base.js';
+import { h, t, tx, link, params, queueLink } from './base.js';
 import { after, countMessages, get, of } from './api.js';
 import { page, blank, can } from './shell.js';
 import { batchTable } from './batch.js';
@@ -29,12 +29,6 @@ async function findDeadMembers(batch) {
   return found;
 }
 
-/**
- * By the ID of the batch. Live updates must not repeat the search.
- * @type {Record<string, DeadMembers[]>}
- */
-const deadMembers = Object.create(null);
-
 /** @type {(queues: DeadMembers[], batch: string) => unknown} */
 function deadMemberList(queues, batch) {
   const lines = queues.map(q => {
@@ -46,9 +40,12 @@ function deadMemberList(queues, batch) {
 
 page({
   name: 'batches',
+  get once() {
+    return 'dead' in params(); // Live updates must not repeat the search.
+  },
   /** @param {{name?: string, after?: string, dead?: string}} query */
   async load(query) {
-    if (query.dead) return (deadMembers[query.dead] ??= await findDeadMembers(query.dead));
+    if (query.dead) return findDeadMembers(query.dead);
 
     const path = query.name ? of(query.name, '/batches') : 'batches';
     return get(path, { after: query.after });

@@ -75,7 +75,7 @@ export function rowToggle(row, open) {
  */
 export function partButtons(verbs, target, part, kind) {
   const send = part.class ? { ...target.send, filter: { ...target.send?.filter, class: part.class } } : target.send;
-  return verbs.map(what => button(what, { ...target, send, n: part.count, partial: part.partial }, t(part.partial ? 'do.more' : 'do.n', { what: t(`do.${what}`), n: part.count }), kind));
+  return verbs.map(what => button(what, { ...target, send, n: part.partial ? null : part.count }, t(part.partial ? 'do.more' : 'do.n', { what: t(`do.${what}`), n: part.count }), kind));
 }
 
 /** @type {(name: string) => Node} */
@@ -119,5 +119,5 @@ export function backlogTable({ classes, classes_partial, scanned, total }, butto
     { key: 'do', label: '', kind: 'n few', cell: c => c.class && buttons({ ...c, partial }) },
   ];
   const options = { key: (/** @type {ClassCount} */ c) => c.class, label: t('nav.classes') };
-  return h('div.backlog', classes_partial && h('p.caution', { 'data-live': 'partial' }, t(partial ? 'class.scanned' : 'class.more', { scanned, total })), table(columns, classes, options));
+  return h('div.backlog', classes_partial && h('p.caution', t(partial ? 'class.scanned' : 'class.more', { scanned, total })), table(columns, classes, options));
 }

@@ -34,7 +34,7 @@ function failedRow({ view, state, verbs }, groups, query) {
     'li',
     h('b.count', countOf(part)),
     h('div.what', a(view, { class: query.class, filter: queue }, t(`nav.${view}`)), part.count > 0 && h('p', t('retry.top', { error: error || t('d.silent') })), !state && h('p', t('f.about'))),
-    h('div.buttons', can('maintain', queue) && partButtons(verbs, { name: query.name, queue, state, all: sum(groups) }, part)),
+    h('div.buttons', can('maintain', queue) && partButtons(verbs, { name: query.name, queue, state }, part)),
   );
 }
 

@@ -13,9 +13,9 @@ import { draft, isJSON } from './draft.js';
  */
 export function whyNotEditable(m) {
   if (m.batch || m.batch_result) return t('b.noedit');
+  if (m.state === 'reserved') return t('msg.running');
   if (!m.literal) return t('msg.encoded');
-  if (m.group_limit === 'ordered' && m.state !== 'dead') return t('msg.ordered');
-  return m.state === 'reserved' && t('msg.running');
+  return m.group_limit === 'ordered' && m.state !== 'dead' && t('msg.ordered');
 }
 
 /**
@@ -52,10 +52,11 @@ export function editor(queue, body, json, seen, showNewer) {
   const confirm = () => {
     if ($('dialog[open]')) return;
 
-    const { id, group, version } = seen();
+    const { id, state, group, version } = seen();
     const message = { body: original.restore(text.value), replaces: version, group, dedup };
     const after = link('queue', { name: queue.name_escaped });
-    ask('edit', { id: String(id), name: queue.name_escaped, queue: queue.name, message, submit, after });
+    const wording = state === 'dead' ? { then: 'edit.dead', confirmLabel: t('do.replace.dead') } : { confirmLabel: t('do.replace') };
+    ask('edit', { id: String(id), name: queue.name_escaped, queue: queue.name, message, submit, after, ...wording });
   };
 
   return h(

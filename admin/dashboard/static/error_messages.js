@@ -8,7 +8,7 @@ import { partButtons, partOf, soleClass } from './breakdown.js';
 
 /** @typedef {import('./breakdown.js').Row} Row */
 /** @typedef {{text?: string, after?: string}} Query */
-/** @typedef {{state: 'dead' | 'retrying', verbs: string[], total: number}} View total is the queue's number of messages in that state. */
+/** @typedef {{state: 'dead' | 'retrying', verbs: string[]}} View */
 
 /** @type {(row: Row, state: string, query: Query) => object} */
 const selectors = (row, state, query) => ({ state, error: row.error, class: row.only, filter: query.text });
@@ -26,7 +26,6 @@ export function errorButtons(row, view, part, { ids, text } = {}, kind) {
     name: row.queue_escaped,
     queue: row.queue,
     state: view.state,
-    all: view.total,
     filter: [[t('d.error'), row.error || t('d.silent')], narrowed].filter(Boolean),
     send: ids ? { ids: ids.map(Number) } : { filter: { error: row.error, text } },
   };

@@ -40,7 +40,7 @@ page({
       rows = found.slice(0, MAX_GROUPS).map(group => row(group, group.id === query.group)),
       n = failures.reduce((sum, group) => sum + group.count, 0);
     return [
-      h('div.bar', h('h1', { 'data-live': 'total' }, t('f.count', { n, groups: failures.length })), search(t('d.filter'))),
+      h('div.bar', h('h1', t('f.count', { n, groups: failures.length })), search(t('d.filter'))),
       failedViews('failures'),
       classNotice(query.class),
       filterNotice('failures', query, !!next),

@@ -39,19 +39,28 @@ function covered({ node, off, error, from, to, begins, gaps = [] }) {
   ];
 }
 
+/**
+ * The reason of an event. That of a replacement links to the other message.
+ * @type {(reason: string) => unknown}
+ */
+function eventReason(reason) {
+  const [, kind, id] = /^(replaces|replaced_by)_(\d+)$/.exec(reason) ?? [];
+  return id ? a('job-log', { id }, t(`event.${kind}`, { id })) : textOr(`event.${reason}`, reason);
+}
+
 /** @type {(entry: Attempt, hasVersions: boolean) => Node} */
 function attemptLine({ time, outcome, queue, id, attempt, wait_ms, run_ms, worker, node, trace, error, arguments: args }, hasVersions) {
   const isEvent = attempt === 0;
   const ackedEarly = outcome === 'skipped' && error === 'acked_early'; // the job ran after its ack, for an unknown time
   const times = ackedEarly ? t('history.waited', { wait: dur(wait_ms) }) : t('history.times', { wait: dur(wait_ms), run: dur(run_ms) });
-  const lead = isEvent ? [error && textOr(`event.${error}`, error), `${t('q.name')} ${queue}`] : [times];
+  const lead = isEvent ? [error && eventReason(error), `${t('q.name')} ${queue}`] : [times];
   const text = isEvent ? hasVersions && args : error;
   const details = [...lead, id > 0 && `${t('msg.id')} ${id}`, worker && `${t('w.worker')} ${worker}`, node && `${t('c.server')} ${node}`, trace && `${t('msg.trace')} ${trace}`];
   return h(
     'div.attempt',
     h('time', { datetime: time, title: time }, moment(time)),
     h('span', h(`span.badge.${TONES[outcome] ?? 'wait'}`, textOr(`outcome.${outcome}`, outcome))),
-    h('div', h('small', details.filter(Boolean).join(' · ')), text && h('p.mono', text)),
+    h('div', h('small', details.filter(Boolean).map((detail, i) => [i > 0 && ' · ', detail])), text && h('p.mono', text)),
   );
 }
 

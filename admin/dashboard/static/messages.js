@@ -90,7 +90,6 @@ function actions(queue, list, query, part, ids, kind) {
     name: queue.name_escaped,
     queue: queue.name,
     state,
-    all: queue[state],
     filter: [query.group && [t('g.group'), query.group], query.batch && [t('b.batch'), query.batch], ...described].filter(Boolean),
     searches: !!others.search,
     chosenFrom: ids && list,

@@ -16,12 +16,12 @@ const MAX_GROUPS = 100;
 const sum = groups => groups.reduce((n, group) => n + group.count, 0);
 
 /**
- * A group's row. total is the number of retries in its queue, and list has the group's messages if it is open.
- * @type {(group: Group, total: number, list: unknown, query: Query) => Node}
+ * A group's row. list has the group's messages if it is open.
+ * @type {(group: Group, list: unknown, query: Query) => Node}
  */
-function row(group, total, list, query) {
+function row(group, list, query) {
   /** @type {import('./error_messages.js').View} */
-  const view = { state: 'retrying', verbs: ['retry', 'bury', 'delete'], total };
+  const view = { state: 'retrying', verbs: ['retry', 'bury', 'delete'] };
   const name = group.queue_escaped,
     chosen = group.only,
     part = partOf(group, soleClass(group, chosen));
@@ -62,9 +62,9 @@ page({
     if (!retries.length) return blank(t('retry.none'), t('retry.none.more'), failedViews('retries'));
     const found = matchingRows(retries, query),
       open = openRow(found, query),
-      rows = found.slice(0, MAX_GROUPS).map(group => row(group, sum(retries.filter(other => other.queue_escaped === group.queue_escaped)), group === open && list, query));
+      rows = found.slice(0, MAX_GROUPS).map(group => row(group, group === open && list, query));
     return [
-      h('div.bar', h('h1', { 'data-live': 'total' }, t('retry.count', { n: next ? summary.retrying : sum(retries) })), search(t('d.filter'))),
+      h('div.bar', h('h1', t('retry.count', { n: next ? summary.retrying : sum(retries) })), search(t('d.filter'))),
       failedViews('retries'),
       partial && h('p.caution', t('retry.partial')),
       classNotice(query.class),
