@@ -23,7 +23,7 @@ function onward(p) {
 const waitBehind = p => p.store_wait && p.kind !== 'no_worker' && storeWait(p.store_wait);
 /** The failure rate and the top error of a failing queue, as far as they are known */
 function details(p) {
-  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), waitBehind(p), ['certificate', 'clock', 'reload', 'differs', 'unencrypted', 'leader_changes', ...OF_BATCHES].includes(p.kind) && p.text].filter(Boolean);
+  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), waitBehind(p), ['certificate', 'clock', 'reload', 'differs', 'unencrypted', 'leader_changes', 'pair', ...OF_BATCHES].includes(p.kind) && p.text].filter(Boolean);
   return parts.length > 0 && h('small.error', parts.join(' · '));
 }
 /** A sentence for each queue whose workers wait for a store, unless a problem says so */

@@ -36,6 +36,7 @@ const RUNBOOKS = {
   no_worker: 'docs/alerts.md#qservernoworker',
   out_of_memory: 'docs/capacity.md#memory',
   overdue: 'docs/alerts.md#qserverstuck',
+  pair: 'docs/alerts.md#qserverpairbroken',
   paused: 'docs/alerts.md#qserverpaused',
   refused: 'docs/alerts.md#qserverenqueuesrefused',
   reload: 'docs/alerts.md#qserverreloadfailed',
