@@ -8,22 +8,32 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"mvdan.cc/sh/v3/syntax"
 )
 
-// SkipsUnendedLine reports whether command is shell code that would skip the last line of a body without a line end,
-// and still succeed. A shell's read gets such a line, but fails. That takes a read whose input is the body, and whose
-// failure ends a loop or bypasses the work, as in "while read".
+// SkipsUnendedLine reports whether command is shell code that would skip the last line of a body without a line end. A
+// shell's read gets such a line, but fails. So a script skips it if a read gets the body, and its failure decides what
+// runs next, as in "while read".
 //
 // It looks at the text of sh -c, and at the scripts that command or that text starts, but not at those that they start.
 func SkipsUnendedLine(command []string) bool {
-	return readCheck{opensScripts: true}.program(command)
+	return readCheck{opensScripts: true, getsBody: true}.program(command)
 }
 
-// readCheck follows a job's body through shell code. Each method is given code whose standard input is the body, and
-// reports whether that code skips an unended line.
+// readCheck follows a job's body through shell code. Its methods report whether their code skips an unended line.
 type readCheck struct {
+	getsBody bool // the code's standard input is the body, or ends as the body does
+	decides  bool // the code's exit status decides what runs next
+
 	opensScripts bool
-	functions    map[string]shellCommand // those that have not been checked yet
+	source       string                  // of the whole script
+	functions    map[string]*syntax.Stmt // that are not being checked already
+}
+
+func (c readCheck) deciding(decides bool) readCheck {
+	c.decides = decides
+	return c
 }
 
 // program checks the command line of another process.
@@ -32,14 +42,12 @@ func (c readCheck) program(command []string) bool {
 	if len(command) == 0 {
 		return false
 	}
+	c.decides, c.functions = false, make(map[string]*syntax.Stmt)
 
 	program := programName(command[0])
 	if slices.Contains(shells, program) {
 		operand, isCode := shellSyntax.findScript(command[1:])
-		if !isCode {
-			return c.opensScripts && readCheck{}.shell(readScript(operand))
-		}
-		return c.shell(operand)
+		return isCode && c.code(operand) || !isCode && c.script(readScript(operand))
 	}
 
 	// A version manager's wrapper of an interpreter is a shell script, but leaves the input alone.
@@ -48,189 +56,209 @@ func (c readCheck) program(command []string) bool {
 	}
 	path, _ := exec.LookPath(command[0])
 	text := readScript(path)
-	return hasShellShebang(text) && readCheck{}.shell(text)
+	return hasShellShebang(text) && c.script(text)
 }
 
-// shell checks the code of a new shell.
-func (c readCheck) shell(code string) bool {
-	c.functions = make(map[string]shellCommand)
-	return c.code(code)
+// script checks the content of a file.
+func (c readCheck) script(text string) bool {
+	opens := c.opensScripts
+	c.opensScripts = false
+	return opens && c.code(text)
 }
 
-func (c readCheck) code(code string) bool { return c.list(parseShell(code, c.functions)) }
+var wordRead = regexp.MustCompile(`\bread\s`)
 
-func (c readCheck) list(list shellList) bool {
-	for i, pipeline := range list {
-		first := pipeline.commands[0]
-		if first.ownInput && slices.Equal(first.words, []string{"exec"}) { // the rest has another input
-			return false
+func (c readCheck) code(source string) bool {
+	file, err := syntax.NewParser().Parse(strings.NewReader(strings.ToValidUTF8(source, "?")), "")
+	if err != nil { // another dialect, in which any read may lose a job
+		return c.getsBody && wordRead.MatchString(source)
+	}
+
+	c.source = source
+	return c.list(file.Stmts)
+}
+
+// testsRest matches a statement that looks at what a loop's last read has left in its variable.
+var testsRest = regexp.MustCompile(`^(?:if\s+)?(?:\[\[?|test)\s+-n\s`)
+
+func (c readCheck) list(statements []*syntax.Stmt) bool {
+	for i, statement := range statements {
+		isLast := i == len(statements)-1
+		if _, isLoop := statement.Cmd.(*syntax.WhileClause); isLoop && !isLast && testsRest.MatchString(printed(statements[i+1])) {
+			continue
 		}
-
-		following := list[i+1:]
-		if read, ok := pipeline.finalRead(); ok && !pipeline.negated && skipsAfterFailure(following, read) {
+		if c.deciding(c.decides && isLast).statement(statement) {
 			return true
 		}
-		for _, command := range pipeline.bodyReaders() {
-			if c.command(command, following) {
-				return true
-			}
+		if slices.Equal(wordsOf(statement), []string{"exec"}) {
+			c = c.redirected(statement)
 		}
 	}
 	return false
 }
 
-// command checks one command. following is the rest of its list.
-func (c readCheck) command(command shellCommand, following shellList) bool {
-	switch {
-	case command.skipsByCondition(following), slices.ContainsFunc(command.parts, c.list),
-		slices.ContainsFunc(command.substitutions, c.list):
-		return true
-	case len(command.words) == 0:
+func (c readCheck) statement(statement *syntax.Stmt) bool {
+	c = c.redirected(statement)
+	condition := c.deciding(true)
+
+	switch node := statement.Cmd.(type) {
+	case nil:
+		return false
+	case *syntax.BinaryCmd:
+		switch node.Op {
+		case syntax.AndStmt:
+			return condition.statement(node.X) || c.statement(node.Y)
+		case syntax.OrStmt:
+			return c.deciding(!forgives(node.Y)).statement(node.X) || c.statement(node.Y)
+		}
+		return c.deciding(false).statement(node.X) || c.piped(node.X).statement(node.Y)
+	case *syntax.WhileClause:
+		return condition.list(node.Cond) || c.list(node.Do)
+	case *syntax.IfClause:
+		return condition.list(node.Cond) || c.list(node.Then) || node.Else != nil && c.statement(&syntax.Stmt{Cmd: node.Else})
+	case *syntax.Block:
+		return c.list(node.Stmts)
+	case *syntax.Subshell:
+		return c.list(node.Stmts)
+	case *syntax.FuncDecl:
+		c.functions[node.Name.Value] = node.Body
 		return false
 	}
 
-	name, args := command.words[0], command.words[1:]
+	// These are the statements in a for or a case, and in each $(…).
+	skips := false
+	syntax.Walk(statement.Cmd, func(node syntax.Node) bool {
+		inner, found := node.(*syntax.Stmt)
+		skips = skips || found && c.deciding(false).statement(inner)
+		return !found
+	})
+	return skips || c.call(wordsOf(statement))
+}
+
+// call checks a simple command.
+func (c readCheck) call(words []string) bool {
+	if len(words) == 0 {
+		return false
+	}
+
+	name, args := words[0], words[1:]
 	if function, ok := c.functions[name]; ok {
 		delete(c.functions, name) // it may call itself
-		return !function.ownInput && c.command(function, following)
+		defer func() { c.functions[name] = function }()
+		return c.statement(function)
 	}
 
 	switch name {
+	case "read":
+		return c.decides && c.getsBody && (!slices.ContainsFunc(args, otherDescriptor.MatchString) || namesInput.MatchString(c.source))
+	case "builtin", "command":
+		return c.call(args)
 	case "eval":
 		return c.code(strings.Join(args, " "))
 	case "exec":
 		return c.program(args)
 	case ".", "source":
-		return c.opensScripts && len(args) > 0 && readCheck{}.shell(readScript(args[0]))
+		return len(args) > 0 && c.script(readScript(args[0]))
 	}
-	return c.program(command.words)
+	return c.program(words)
 }
 
-// bodyReaders returns the commands of p whose input is the body, or ends as the body does.
-func (p shellPipeline) bodyReaders() []shellCommand {
-	for i, command := range p.commands {
-		if command.ownInput {
-			return p.commands[:i]
+var (
+	otherDescriptor = regexp.MustCompile(`^-[a-z]*u`)
+	namesInput      = regexp.MustCompile(`/dev/stdin|/dev/fd/0|<&\s*0`) // so any file or descriptor may be the body
+)
+
+// forgives reports whether the statement after "read … ||" goes on with the line that read has stored.
+func forgives(statement *syntax.Stmt) bool {
+	_, isTest := statement.Cmd.(*syntax.TestClause)
+	words := wordsOf(statement)
+	return isTest || len(words) > 0 && slices.Contains([]string{"true", ":", "[", "test"}, words[0])
+}
+
+// redirected returns the check for a statement's command, after the redirections of its standard input.
+func (c readCheck) redirected(statement *syntax.Stmt) readCheck {
+	for _, redirect := range statement.Redirs {
+		if !strings.HasPrefix(redirect.Op.String(), "<") || redirect.N != nil && redirect.N.Value != "0" {
+			continue
 		}
-		if !command.keepsEnding() {
-			return p.commands[:i+1]
-		}
-	}
-	return p.commands
-}
 
-// keepsEnding reports whether c copies its standard input without adding a line end, unlike jq, grep or awk.
-func (c shellCommand) keepsEnding() bool {
-	if len(c.words) == 0 {
-		return false
-	}
-
-	operands := 0
-	for _, word := range c.words[1:] {
-		if !strings.HasPrefix(word, "-") {
-			operands++
-		}
-	}
-
-	switch c.words[0] {
-	case "tr", "tee":
-		return true
-	case "cat", "gunzip", "zcat":
-		return operands == 0
-	case "sed":
-		return operands == 1 && !strings.HasPrefix(c.words[len(c.words)-1], "$") // as '$a\', it adds one
-	}
-	return false
-}
-
-// otherThanLine matches the options with which read has another input, or does not wait for a line end.
-var otherThanLine = regexp.MustCompile(`^-[a-zA-Z]*[dnNu]`)
-
-// finalRead returns the last command of p, and reports whether it reads a line of the body.
-func (p shellPipeline) finalRead() (read shellCommand, ok bool) {
-	read = p.commands[len(p.commands)-1]
-	isRead := len(read.words) > 0 && read.words[0] == "read"
-	getsBody := len(p.bodyReaders()) == len(p.commands)
-	return read, isRead && getsBody && !slices.ContainsFunc(read.words, otherThanLine.MatchString)
-}
-
-// skipsByCondition reports whether c is a while or an if that bypasses its work when a read in its condition fails.
-// following is the rest of its list.
-func (c shellCommand) skipsByCondition(following shellList) bool {
-	if c.keyword != "while" && c.keyword != "if" || len(c.parts) < 2 {
-		return false
-	}
-
-	condition, hasElse := c.parts[0], len(c.parts) > 2
-	for i, pipeline := range condition {
-		read, ok := pipeline.finalRead()
-		decides := ok && len(condition[i+1:].afterAndChain()) == 0 // unlike in: read x || [ -n "$x" ]
+		process, isProcess := redirect.Word.Parts[0].(*syntax.ProcSubst)
 		switch {
-		case decides && pipeline.negated:
-			return c.parts[1].leaves("exit", "return") // their status is that of the condition
-		case decides:
-			return !hasElse && !following.startsWithVariableOf(read)
+		case isProcess && len(process.Stmts) > 0:
+			c = c.piped(process.Stmts[len(process.Stmts)-1])
+		case strings.HasPrefix(redirect.Op.String(), "<<"): // the shell ends the last line
+			c.getsBody = false
+		default:
+			isCopy := regexp.MustCompile(`\bcat\s*>\s*` + regexp.QuoteMeta(printed(redirect.Word))).MatchString(c.source)
+			c.getsBody = isCopy || namesInput.MatchString(c.source)
 		}
 	}
-	return false
+	return c
 }
 
-// skipsAfterFailure reports whether the pipelines after a failed read bypass their work and succeed, as in
-// "read x || exit 0" and "read x && work; echo done". A job that fails is not lost.
-func skipsAfterFailure(following shellList, read shellCommand) bool {
-	resumed := following.afterAndChain()
-	switch {
-	case len(resumed) == 0:
-		return false
-	case resumed[0].after == "||":
-		return resumed[:1].leaves()
+// keepEnding lists the filters whose output lacks a line end if the body does, unlike that of jq, grep or awk.
+var keepEnding = strings.Fields("base64 bunzip2 bzcat cat dd dos2unix gunzip gzip head iconv rev sed tail tee tr unxz xz xzcat zcat zstd zstdcat")
+
+// piped returns the check for the command that reads a statement's output.
+func (c readCheck) piped(statement *syntax.Stmt) readCheck {
+	if pipe, ok := statement.Cmd.(*syntax.BinaryCmd); ok {
+		return c.piped(pipe.X).piped(pipe.Y)
 	}
-	return len(resumed) < len(following) && !resumed.startsWithVariableOf(read)
+
+	c = c.redirected(statement)
+	words := append(wordsOf(statement), "")
+	switch program := programName(words[0]); {
+	case program == "printf": // of a variable that has the body
+		c.getsBody = len(words) > 2 && words[1] == "%s"
+	case slices.Contains(keepEnding, program):
+		c.getsBody = c.getsBody && !slices.ContainsFunc(words[1:], namesFile)
+	default:
+		c.getsBody = false
+	}
+	return c
 }
 
-// afterAndChain returns l without the pipelines at its start that && makes depend on an earlier one.
-func (l shellList) afterAndChain() shellList {
-	for len(l) > 0 && l[0].after == "&&" {
-		l = l[1:]
-	}
-	return l
+var fileVariable = regexp.MustCompile(`^\$\{?[A-Za-z_]`)
+
+// namesFile reports whether a filter's argument gives it another input.
+func namesFile(argument string) bool {
+	info, err := os.Stat(argument)
+	return fileVariable.MatchString(argument) || err == nil && info.Mode().IsRegular() && !strings.HasPrefix(argument, "/dev/")
 }
 
-// leaves reports whether l ends by leaving its loop, function or script successfully, or with one of the commands in
-// also.
-func (l shellList) leaves(also ...string) bool {
-	if len(l) == 0 || len(l) > 1 && l[len(l)-1].after != ";" {
-		return false
-	}
-
-	last := l[len(l)-1].commands[0]
-	if last.keyword == "{" {
-		return last.parts[0].leaves()
-	}
-	return slices.Contains(append(also, "break", "continue", "exit 0", "return 0"), strings.Join(last.words, " "))
-}
-
-// startsWithVariableOf reports whether the first command of l uses what read has stored, which is then not skipped.
-func (l shellList) startsWithVariableOf(read shellCommand) bool {
-	if len(l) == 0 {
-		return false
-	}
-
-	first := l[0].commands[0]
-	if first.keyword == "if" {
-		return first.parts[0].startsWithVariableOf(read)
-	}
-
-	text := strings.Join(first.words, " ")
-	for _, use := range variableUse.FindAllStringSubmatch(text, -1) {
-		if slices.Contains(read.words[1:], use[1]) {
-			return true
+// wordsOf returns the name and the arguments of a simple command, without their quotes, and nil for any other statement.
+func wordsOf(statement *syntax.Stmt) (words []string) {
+	if call, ok := statement.Cmd.(*syntax.CallExpr); ok {
+		for _, word := range call.Args {
+			words = append(words, unquoted(word.Parts))
 		}
 	}
-	return false
+	return words
 }
 
-var variableUse = regexp.MustCompile(`\$\{?(\w+)`)
+// unquoted returns the text of a word. Variables and substitutions stay as they are written.
+func unquoted(parts []syntax.WordPart) string {
+	var text strings.Builder
+	for _, part := range parts {
+		switch part := part.(type) {
+		case *syntax.Lit:
+			text.WriteString(strings.TrimPrefix(part.Value, `\`))
+		case *syntax.SglQuoted:
+			text.WriteString(part.Value)
+		case *syntax.DblQuoted:
+			text.WriteString(unquoted(part.Parts))
+		default:
+			text.WriteString(printed(part))
+		}
+	}
+	return text.String()
+}
+
+func printed(node syntax.Node) string {
+	var text strings.Builder
+	_ = syntax.NewPrinter().Print(&text, node) // a Builder does not fail
+	return text.String()
+}
 
 // hasShellShebang reports whether a script's first line names a shell, as in "#!/usr/bin/env -S bash -e".
 func hasShellShebang(script string) bool {

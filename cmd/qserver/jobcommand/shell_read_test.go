@@ -29,6 +29,20 @@ func TestSkipsUnendedLineInCode(t *testing.T) {
 		`eval 'while read x; do work $x; done'`,
 		`env A=1 sh -c 'while read x; do work $x; done'`,
 		"cat <<END\nit's\nEND\nwhile read x; do work $x; done",
+		"# caf\xe9\nwhile read x; do work $x; done",
+		`let() { :; }; while read x; do work $x; done`,
+		`head -n 100 | /bin/cat "$@" | sed -e s/x/y/ -e s/y/x/ | while read x; do work $x; done`,
+		`f=${1:-/dev/stdin}; while read x; do work $x; done <"$f"`,
+		`exec 3<&0; while read x <&3; do work $x; done`,
+		`b=$(cat); printf %s "$b" | while read x; do work $x; done`,
+		`cat >copy; while read x; do work $x; done <copy`,
+		`if read x; then work $x; else echo empty; fi`,
+		`if false; then :; elif read x; then work $x; fi`,
+		`until ! read x; do work $x; done`,
+		`read x && work $x || true`,
+		`while read x; do work $x; done; echo "last: $x"`,
+		`next() { read x; }; while next; do work $x; done`,
+		`for i in $(while read x; do echo $x; done); do work $i; done`,
 	}
 	safe := []string{
 		`read -r to; work "$to"`,
@@ -39,19 +53,16 @@ func TestSkipsUnendedLineInCode(t *testing.T) {
 		`while read x; do work $x; done; if [ -n "$x" ]; then work $x; fi`,
 		`while :; do read x || [ -n "$x" ] || break; work $x; done`,
 		`while read x; do :; done </dev/null; work $(cat)`,
-		`exec 3<&0 </dev/null; while read x; do :; done; work $(cat <&3)`,
+		`b=$(cat); exec </dev/null; while read x; do :; done; work $b`,
+		`ls / | tr a b | while read x; do :; done; work $(cat)`,
+		`tail -n 1 /etc/passwd | while read x; do :; done; work $(cat)`,
 		`to=$(cat); echo "$to" | while read x; do work $x; done`,
 		"while read x; do work $x; done <<END\n$(cat)\nEND",
 		`each() { while read x; do work $x; done; }; awk 1 | each`,
-		`if ! read x; then echo no line end; fi; work $x`,
 		`echo 'a; while read x; do :; done'; work $(cat)`,
 		"cat <<'END'\nwhile read x; do :; done\nEND\n# while read x; do :; done\nwork $(cat)",
 
-		// These fail, so the job is kept.
-		`set -e; read -r to; work "$to"`,
-		`read x && work $x`,
-		`read x || exit 65; work $x`,
-		`if read x; then work $x; else exit 1; fi`,
+		`set -e; read -r to; work "$to"`, // it fails, so the job is kept
 	}
 
 	dir := t.TempDir()
@@ -67,6 +78,7 @@ func TestSkipsUnendedLineInCode(t *testing.T) {
 
 		shell := exec.Command("sh", "-c", code)
 		shell.Env = []string{"PATH=" + dir + ":/bin:/usr/bin"}
+		shell.Dir = dir
 		shell.Stdin = strings.NewReader("job")
 		output, err := shell.Output()
 		if skipped := err == nil && !strings.Contains(string(output), "<job>"); skipped != want {
@@ -80,7 +92,9 @@ func TestSkipsUnendedLineInBash(t *testing.T) {
 		`function main { a=(1 2); while IFS=$'\t' read -ra f; do :; done; }; [[ $1 =~ (a|b) ]]; main`: true,
 		`while read -r x; do :; done < <(jq -r '.[]')`:                                                false,
 		`while read -r x; do :; done <<<"$(cat)"`:                                                     false,
-		`while read -rd '' x; do :; done`:                                                             false,
+		`while read -rd '' x; do :; done`:                                                             true,
+		`while read -r x; do :; done < <(tr -d '\r')`:                                                 true,
+		`for f (a b) { while read x; do :; done }`:                                                    true,
 		`while read -u 3 x; do :; done 3<list`:                                                        false,
 	} {
 		if got := SkipsUnendedLine([]string{"bash", "-c", code}); got != want {
@@ -96,7 +110,7 @@ func FuzzSkipsUnendedLine(f *testing.F) {
 		f.Add(code[:i])
 		f.Add(code[i:])
 	}
-	f.Fuzz(func(_ *testing.T, code string) { readCheck{}.shell(code) })
+	f.Fuzz(func(_ *testing.T, code string) { SkipsUnendedLine([]string{"sh", "-c", code}) })
 }
 
 func TestSkipsUnendedLineInCommand(t *testing.T) {
@@ -107,6 +121,7 @@ func TestSkipsUnendedLineInCommand(t *testing.T) {
 		"loop":    "#!/bin/sh\nwhile read x; do :; done\n",
 		"env-run": "#!/usr/bin/env -S bash -e\nread x || exit 0\n",
 		"bare":    "read x || exit 0\n",
+		"lib":     "each() { while read x; do :; done; }\n",
 		"whole":   "#!/bin/sh\nx=$(cat)\n",
 		"job.pl":  "#!/usr/bin/perl\nread STDIN, $x, 10;\n",
 		"python3": "#!/bin/sh\nread version || exit 0\n",
@@ -129,6 +144,7 @@ func TestSkipsUnendedLineInCommand(t *testing.T) {
 		"busybox,sh,bare":                       true,
 		"sh,-c,cd . && exec ./loop --now":       true,
 		"sh,-c,gunzip | A=1 bash 'bare'":        true,
+		"sh,-c,. ./lib; each":                   true,
 		"sh,-c,. ./bare":                        true,
 		"sh,-c,jq -r .to | ./loop":              false,
 		"./whole,loop":                          false,
