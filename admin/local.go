@@ -2,10 +2,12 @@ package admin
 
 import (
 	"cmp"
+	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"qserver/admin/routes"
@@ -22,15 +24,15 @@ func isLocalRequest(r *http.Request) bool {
 	return isLoopback && !proxied(r)
 }
 
-// proxied reports whether a request shows signs of a proxy: a forwarding header, a dashboard under another host name, or
-// HTTP/1.0, which nginx spoke before 1.29.7. If a proxy adds nothing, a program behind it cannot be told from a local one.
+// proxied reports whether a request shows signs of a proxy: a forwarding header, the address of another site, or
+// HTTP/1.0, which nginx spoke before 1.29.7. If a proxy leaves no sign, its visitors cannot be told from local programs.
 func proxied(r *http.Request) bool {
 	for name := range r.Header {
 		if isForwardingHeader(name) {
 			return true
 		}
 	}
-	if fromPublishedDashboard(r) {
+	if fromPublishedDashboard(r) || namesAnotherSite(r) {
 		return true
 	}
 
@@ -49,7 +51,7 @@ func proxied(r *http.Request) bool {
 // forwardingHeaderParts identify the families of headers in which proxies describe the original request, such as
 // X-Forwarded-Proto and Cf-Connecting-Ip.
 var forwardingHeaderParts = []string{
-	"Forwarded", "X-Original-", "X-Envoy-", "X-Scheme", "Real-Ip", "Client-Ip", "Connecting-Ip",
+	"Forwarded", "X-Original-", "X-Envoy-", "-Scheme", "Real-Ip", "Client-Ip", "Connecting-Ip",
 }
 
 // isForwardingHeader reports whether proxies add the header with this canonical name.
@@ -58,8 +60,21 @@ func isForwardingHeader(name string) bool {
 	return name == "Via" || slices.ContainsFunc(forwardingHeaderParts, isPartOfName)
 }
 
+// namesAnotherSite reports whether the Host header has both another name and another port than the one that the request
+// has reached. Some proxies pass on the header that their visitor has sent.
+func namesAnotherSite(r *http.Request) bool {
+	reached, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+	return ok && !isOwnMachine(r.Host) && !strings.HasSuffix(r.Host, ":"+strconv.Itoa(reached.Port))
+}
+
+// isOwnMachine reports whether a host, which may have a port, always means the machine that uses it.
+func isOwnMachine(host string) bool {
+	name := hostName(host)
+	return allowedHost(name, nil) || strings.HasSuffix(name, ".localhost") || name == "0.0.0.0"
+}
+
 // fromPublishedDashboard reports whether a request comes from a page that the browser has not loaded from its own
-// machine. A proxy replaces the Host header, but passes the page's address on.
+// machine. A proxy may replace the Host header, but passes the page's address on.
 func fromPublishedDashboard(r *http.Request) bool {
 	pageAddress := cmp.Or(r.Header.Get("Referer"), r.Header.Get("Origin"))
 	site := r.Header.Get("Sec-Fetch-Site")
@@ -69,11 +84,5 @@ func fromPublishedDashboard(r *http.Request) bool {
 	}
 
 	page, err := url.Parse(pageAddress)
-	if err != nil {
-		return true
-	}
-
-	name := hostName(page.Host)
-	isOwnMachine := allowedHost(name, nil) || strings.HasSuffix(name, ".localhost") || name == "0.0.0.0"
-	return !isOwnMachine
+	return err != nil || !isOwnMachine(page.Host)
 }

@@ -1,7 +1,10 @@
 package admin_test
 
 import (
+	"context"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"qserver/admin"
@@ -24,7 +27,7 @@ func TestProxiedRequestsAreRemote(t *testing.T) {
 	for _, name := range []string{
 		"Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Prefix", "X-Forwarded-Ssl",
 		"X-Original-Forwarded-For", "X-Original-URI", "X-Real-IP", "X-Client-IP", "True-Client-IP", "CF-Connecting-IP", "X-Scheme",
-		"X-Envoy-External-Address",
+		"X-Envoy-External-Address", "X-Url-Scheme",
 	} {
 		check(http.StatusUnauthorized, name, "x")
 	}
@@ -41,4 +44,23 @@ func TestProxiedRequestsAreRemote(t *testing.T) {
 		check(http.StatusOK, "Referer", "http://"+host+"/queues")
 	}
 	check(http.StatusOK, "Referer", "https://wiki.example/", "Sec-Fetch-Site", "cross-site") // a link to localhost
+}
+
+func TestHostOfAnotherSiteIsRemote(t *testing.T) {
+	s := &admin.Server{Hosts: []string{"queue.example"}}
+	s.Attach(openStore(t))
+	ctx := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{Port: 1978})
+
+	for host, want := range map[string]int{
+		"queue.example": http.StatusUnauthorized, "queue.example:8443": http.StatusUnauthorized,
+		"queue.example:1978": http.StatusOK, "localhost:8080": http.StatusOK,
+	} {
+		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "http://"+host+"/api/v1/queues", nil)
+		r.RemoteAddr = "127.0.0.1:50000"
+		w := httptest.NewRecorder()
+		s.Handler().ServeHTTP(w, r)
+		if w.Code != want {
+			t.Errorf("%s: got %d %s, want %d", host, w.Code, w.Body, want)
+		}
+	}
 }

@@ -96,6 +96,6 @@ func (sess *Session) stagePlaceholderLocked(name []byte, placeholder *PutRequest
 
 	_, dedupWindow := s.applyDefaultsLocked(name, placeholder, now)
 	sess.stageEnqueueLocked(q, placeholder, msg, now+dedupWindow.Milliseconds())
-	sess.cancelLocked(queue.Keyed{Message: msg}, queue.FateCanceled)
+	sess.cancelLocked(queue.Keyed{Message: msg})
 	return nil
 }

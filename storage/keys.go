@@ -134,7 +134,7 @@ func (sess *Session) CancelReserved(name []byte, id uint64) error {
 		return ErrNotFound
 	}
 
-	sess.cancelLocked(queue.Keyed{Message: reservation.Msg}, queue.FateCanceled)
+	sess.cancelLocked(queue.Keyed{Message: reservation.Msg})
 	return nil
 }
 
@@ -189,7 +189,7 @@ func (sess *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (f
 	found = match.Message != nil
 	if found {
 		search.Below = match.ID // the next call continues with older messages
-		sess.cancelLocked(match, queue.FateCanceled)
+		sess.cancelLocked(match)
 	} else if isFirst {
 		// The reply will be "not found", which may be due to another session's uncommitted removal. This request has no
 		// record of its own to wait for, so make Commit wait for those of the others.
@@ -224,9 +224,9 @@ func (sess *Session) commitCancels() error {
 
 // cancelLocked stages the removal of a message, and makes Commit wait until it is as durable as an enqueue.
 // Unlike a lost ack, a lost cancellation would run a job that must not run.
-func (sess *Session) cancelLocked(msg queue.Keyed, fate queue.Fate) {
+func (sess *Session) cancelLocked(msg queue.Keyed) {
 	op := sess.store.ix.ProposeCancel(msg)
-	op.Fate = fate
+	op.Fate = queue.FateCanceled
 	sess.stageCancellationLocked(&op)
 }
 

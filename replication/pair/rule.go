@@ -174,7 +174,7 @@ func startWithoutMaster(self Self, answers []Answer) Decision {
 
 		link, isListed := master.Slaves[self.SID]
 		switch {
-		case link.isConnected():
+		case link == Streaming:
 			return Decision{Action: AskAgain, Address: master.Address}
 		case isListed || self.KnowsPair:
 			decision = Decision{Action: Stay, Address: master.Address}

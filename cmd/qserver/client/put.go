@@ -130,7 +130,7 @@ func chooseTarget(
 		return nil, "", err
 	}
 
-	if server.UsesURLLogin() && needsHTTP(flags) == "" {
+	if server.UsesURLLogin() && needsHTTP(flags) == "" && message.fitsMemcached(typed) {
 		// Over HTTP, many lines share one request and one fsync.
 		if inBulk := flags.Given("lines") && server.Verify(ctx) == nil; !inBulk {
 			target, err = newMemcachedTarget(environ, typed)

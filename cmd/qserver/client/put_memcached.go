@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	qserver "qserver/clients/go"
 	"qserver/cmd/qserver/cli"
@@ -53,6 +54,13 @@ func needsHTTP(flags *cli.Flags) string {
 		return "-json for -unique"
 	}
 	return ""
+}
+
+// fitsMemcached reports whether the protocol can carry the names of m and its queue, which HTTP always can.
+func (m *newMessage) fitsMemcached(queue string) bool {
+	converted := m.forClient(queue)
+	isSeparator := func(r rune) bool { return r == '/' || r == ' ' || unicode.IsControl(r) }
+	return !strings.ContainsFunc(queue+converted.Dedup+converted.Key+converted.Group+converted.Batch, isSeparator)
 }
 
 // newMemcachedTarget returns the target for a queue at QSERVER_URL. The caller must close it.

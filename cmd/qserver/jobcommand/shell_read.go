@@ -25,6 +25,7 @@ func SkipsUnendedLine(command []string) bool {
 type readCheck struct {
 	getsBody bool // the code's standard input is the body, or ends as the body does
 	decides  bool // the code's exit status decides what runs next
+	exits    bool // so does any failure, because of set -e
 
 	opensScripts bool
 	source       string                  // of the whole script
@@ -42,10 +43,11 @@ func (c readCheck) program(command []string) bool {
 	if len(command) == 0 {
 		return false
 	}
-	c.decides, c.functions = false, make(map[string]*syntax.Stmt)
+	c.decides, c.exits, c.functions = false, false, make(map[string]*syntax.Stmt)
 
 	program := programName(command[0])
 	if slices.Contains(shells, program) {
+		c.exits = slices.ContainsFunc(command[1:], optionE.MatchString)
 		operand, isCode := shellSyntax.findScript(command[1:])
 		return isCode && c.code(operand) || !isCode && c.script(readScript(operand))
 	}
@@ -66,7 +68,10 @@ func (c readCheck) script(text string) bool {
 	return opens && c.code(text)
 }
 
-var wordRead = regexp.MustCompile(`\bread\s`)
+var (
+	wordRead = regexp.MustCompile(`\bread\s`)
+	optionE  = regexp.MustCompile(`^(?:#!.*\s)?-[a-z]*e|^errexit$`) // as an argument, or in a script's first line
+)
 
 func (c readCheck) code(source string) bool {
 	file, err := syntax.NewParser().Parse(strings.NewReader(strings.ToValidUTF8(source, "?")), "")
@@ -74,7 +79,7 @@ func (c readCheck) code(source string) bool {
 		return c.getsBody && wordRead.MatchString(source)
 	}
 
-	c.source = source
+	c.source, c.exits = source, c.exits || optionE.MatchString(source)
 	return c.list(file.Stmts)
 }
 
@@ -90,8 +95,12 @@ func (c readCheck) list(statements []*syntax.Stmt) bool {
 		if c.deciding(c.decides && isLast).statement(statement) {
 			return true
 		}
-		if slices.Equal(wordsOf(statement), []string{"exec"}) {
+
+		switch words := append(wordsOf(statement), ""); {
+		case words[0] == "exec" && words[1] == "":
 			c = c.redirected(statement)
+		case words[0] == "set":
+			c.exits = words[1] != "+e" && (c.exits || slices.ContainsFunc(words, optionE.MatchString))
 		}
 	}
 	return false
@@ -109,7 +118,10 @@ func (c readCheck) statement(statement *syntax.Stmt) bool {
 		case syntax.AndStmt:
 			return condition.statement(node.X) || c.statement(node.Y)
 		case syntax.OrStmt:
-			return c.deciding(!forgives(node.Y)).statement(node.X) || c.statement(node.Y)
+			if forgives(node.Y) {
+				condition.decides, condition.exits = false, false
+			}
+			return condition.statement(node.X) || c.statement(node.Y)
 		}
 		return c.deciding(false).statement(node.X) || c.piped(node.X).statement(node.Y)
 	case *syntax.WhileClause:
@@ -150,7 +162,7 @@ func (c readCheck) call(words []string) bool {
 
 	switch name {
 	case "read":
-		return c.decides && c.getsBody && (!slices.ContainsFunc(args, otherDescriptor.MatchString) || namesInput.MatchString(c.source))
+		return (c.decides || c.exits) && c.getsBody && (!slices.ContainsFunc(args, otherDescriptor.MatchString) || namesInput.MatchString(c.source))
 	case "builtin", "command":
 		return c.call(args)
 	case "eval":
@@ -210,7 +222,7 @@ func (c readCheck) piped(statement *syntax.Stmt) readCheck {
 	switch program := programName(words[0]); {
 	case program == "printf": // of a variable that has the body
 		c.getsBody = len(words) > 2 && words[1] == "%s"
-	case slices.Contains(keepEnding, program):
+	case slices.Contains(keepEnding, program), program == "jq" && slices.ContainsFunc(words, joinsOutput.MatchString):
 		c.getsBody = c.getsBody && !slices.ContainsFunc(words[1:], namesFile)
 	default:
 		c.getsBody = false
@@ -218,7 +230,10 @@ func (c readCheck) piped(statement *syntax.Stmt) readCheck {
 	return c
 }
 
-var fileVariable = regexp.MustCompile(`^\$\{?[A-Za-z_]`)
+var (
+	joinsOutput  = regexp.MustCompile(`^-[a-zA-Z]*j|^--join-output$`)
+	fileVariable = regexp.MustCompile(`^\$\{?[A-Za-z_]`)
+)
 
 // namesFile reports whether a filter's argument gives it another input.
 func namesFile(argument string) bool {

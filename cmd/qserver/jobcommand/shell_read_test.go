@@ -61,8 +61,7 @@ func TestSkipsUnendedLineInCode(t *testing.T) {
 		`each() { while read x; do work $x; done; }; awk 1 | each`,
 		`echo 'a; while read x; do :; done'; work $(cat)`,
 		"cat <<'END'\nwhile read x; do :; done\nEND\n# while read x; do :; done\nwork $(cat)",
-
-		`set -e; read -r to; work "$to"`, // it fails, so the job is kept
+		`set -e; read -r to || true; work "$to"`,
 	}
 
 	dir := t.TempDir()
@@ -95,6 +94,9 @@ func TestSkipsUnendedLineInBash(t *testing.T) {
 		`while read -rd '' x; do :; done`:                                                             true,
 		`while read -r x; do :; done < <(tr -d '\r')`:                                                 true,
 		`for f (a b) { while read x; do :; done }`:                                                    true,
+		`set -euo pipefail; read -r x; echo "$x"`:                                                     true,
+		"#!/bin/bash -e\nread -r x":                                                                   true,
+		`jq -j .to | while read -r x; do :; done`:                                                     true,
 		`while read -u 3 x; do :; done 3<list`:                                                        false,
 	} {
 		if got := SkipsUnendedLine([]string{"bash", "-c", code}); got != want {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
 )
@@ -44,9 +45,8 @@ func (s *instance) addressForCommands() string {
 	}
 	address := net.JoinHostPort(host, port)
 
-	const defaultAddress = "127.0.0.1:1978"
 	switch {
-	case address == defaultAddress:
+	case address == remote.DefaultAddress:
 		return ""
 	case strings.Contains(address, "["): // a shell would expand the brackets of an IPv6 address
 		return "'" + address + "'"
