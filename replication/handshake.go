@@ -53,7 +53,7 @@ func refuseUnrelatedHistory(slaveHello *hello) error {
 	reason := fmt.Sprintf("the slave's data directory has %d records from an unrelated history; "+
 		"if you restored the master on purpose, move the slave's data aside and start it empty; "+
 		"if the master has lost its data, the slave may have the only copy: "+
-		"stop the master and run qserver promote -force on the slave", recordCount)
+		"stop the master and run qserver promote -force on the slave; see docs/recovery.md#the-master-returns-empty", recordCount)
 	return &Refused{Code: CodeHistory, Own: recordCount, Text: reason}
 }
 

@@ -133,7 +133,9 @@ func rejoinDir(
 	localHistory := fmt.Sprintf("%x", local.History)
 	if localHistory != masterStatus.History {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
-			"rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, masterAddr))
+			"rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed; "+
+				"if it had lost its data, move the directory away, start the server with -mhost, "+
+				"and add any jobs that it has accepted since with qserver import", dir, masterAddr))
 	}
 
 	// Each promotion begins a new epoch, so the two servers' lists of epochs show where their logs diverged.
