@@ -56,7 +56,7 @@ func (s *instance) loadPartners() error {
 	p.hasLeft = p.known.StartAt(pair.Home{Port: port, Path: s.dataDir, SID: s.config.SID})
 	if p.hasLeft && was.Any() {
 		s.log.Warn("this data directory was copied or detached, so it forgets its master and its slaves",
-			"was_port", was.Home.Port, "was_path", was.Home.Path, "was_sid", was.Home.SID)
+			"was_port", was.Home.Port, "was_path", was.Home.Path, "was_sid", strconv.Itoa(was.Home.SID))
 	}
 	return nil
 }
