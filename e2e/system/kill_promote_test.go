@@ -210,6 +210,9 @@ func (p *promotedPair) sameHistory(where string, acked, before uint64) {
 			begins = max(begins, lsn) // an older one may only be too old for the other log
 		}
 	}
+	if epochs[begins-1] == 2 && old[begins-1] != now[begins-1] { // a history's first failover begins two epochs
+		begins--
+	}
 	if begins == 0 {
 		p.fatal("%s: the new master's log has no epoch of its own", where)
 	}
