@@ -70,11 +70,12 @@ func (c readCheck) script(text string) bool {
 
 var (
 	wordRead = regexp.MustCompile(`\bread\s`)
-	optionE  = regexp.MustCompile(`^(?:#!.*\s)?-[a-z]*e|^errexit$`) // as an argument, or in a script's first line
+	optionE  = regexp.MustCompile(`^(?:#!.*\s)?-[a-zA-Z]*e|^errexit$`) // as an argument, or in a script's first line
 )
 
 func (c readCheck) code(source string) bool {
-	file, err := syntax.NewParser().Parse(strings.NewReader(strings.ToValidUTF8(source, "?")), "")
+	source = strings.ToValidUTF8(source, "?")
+	file, err := syntax.NewParser().Parse(strings.NewReader(source), "")
 	if err != nil { // another dialect, in which any read may lose a job
 		return c.getsBody && wordRead.MatchString(source)
 	}
@@ -83,13 +84,22 @@ func (c readCheck) code(source string) bool {
 	return c.list(file.Stmts)
 }
 
-// testsRest matches a statement that looks at what a loop's last read has left in its variable.
-var testsRest = regexp.MustCompile(`^(?:if\s+)?(?:\[\[?|test)\s+-n\s`)
+var testsVariable = regexp.MustCompile(`^(?:if\s+)?(?:\[\[?|test)\s+-n\s+"?\$\{?(\w+)`)
+
+// takesUpRest reports whether next looks at what the last read of a loop has left in its variable.
+func takesUpRest(statement, next *syntax.Stmt) bool {
+	loop, isLoop := statement.Cmd.(*syntax.WhileClause)
+	if !isLoop || len(loop.Cond) == 0 {
+		return false
+	}
+	tested := testsVariable.FindStringSubmatch(printed(next))
+	return tested != nil && slices.Contains(wordsOf(loop.Cond[0]), tested[1])
+}
 
 func (c readCheck) list(statements []*syntax.Stmt) bool {
 	for i, statement := range statements {
 		isLast := i == len(statements)-1
-		if _, isLoop := statement.Cmd.(*syntax.WhileClause); isLoop && !isLast && testsRest.MatchString(printed(statements[i+1])) {
+		if !isLast && takesUpRest(statement, statements[i+1]) {
 			continue
 		}
 		if c.deciding(c.decides && isLast).statement(statement) {
@@ -162,7 +172,7 @@ func (c readCheck) call(words []string) bool {
 
 	switch name {
 	case "read":
-		return (c.decides || c.exits) && c.getsBody && (!slices.ContainsFunc(args, otherDescriptor.MatchString) || namesInput.MatchString(c.source))
+		return (c.decides || c.exits) && c.getsBody && (!slices.ContainsFunc(args, otherDescriptor.MatchString) || passesInput.MatchString(c.source))
 	case "builtin", "command":
 		return c.call(args)
 	case "eval":
@@ -175,70 +185,13 @@ func (c readCheck) call(words []string) bool {
 	return c.program(words)
 }
 
-var (
-	otherDescriptor = regexp.MustCompile(`^-[a-z]*u`)
-	namesInput      = regexp.MustCompile(`/dev/stdin|/dev/fd/0|<&\s*0`) // so any file or descriptor may be the body
-)
+var otherDescriptor = regexp.MustCompile(`^-[a-z]*u`)
 
 // forgives reports whether the statement after "read … ||" goes on with the line that read has stored.
 func forgives(statement *syntax.Stmt) bool {
 	_, isTest := statement.Cmd.(*syntax.TestClause)
 	words := wordsOf(statement)
 	return isTest || len(words) > 0 && slices.Contains([]string{"true", ":", "[", "test"}, words[0])
-}
-
-// redirected returns the check for a statement's command, after the redirections of its standard input.
-func (c readCheck) redirected(statement *syntax.Stmt) readCheck {
-	for _, redirect := range statement.Redirs {
-		if !strings.HasPrefix(redirect.Op.String(), "<") || redirect.N != nil && redirect.N.Value != "0" {
-			continue
-		}
-
-		process, isProcess := redirect.Word.Parts[0].(*syntax.ProcSubst)
-		switch {
-		case isProcess && len(process.Stmts) > 0:
-			c = c.piped(process.Stmts[len(process.Stmts)-1])
-		case strings.HasPrefix(redirect.Op.String(), "<<"): // the shell ends the last line
-			c.getsBody = false
-		default:
-			isCopy := regexp.MustCompile(`\bcat\s*>\s*` + regexp.QuoteMeta(printed(redirect.Word))).MatchString(c.source)
-			c.getsBody = isCopy || namesInput.MatchString(c.source)
-		}
-	}
-	return c
-}
-
-// keepEnding lists the filters whose output lacks a line end if the body does, unlike that of jq, grep or awk.
-var keepEnding = strings.Fields("base64 bunzip2 bzcat cat dd dos2unix gunzip gzip head iconv rev sed tail tee tr unxz xz xzcat zcat zstd zstdcat")
-
-// piped returns the check for the command that reads a statement's output.
-func (c readCheck) piped(statement *syntax.Stmt) readCheck {
-	if pipe, ok := statement.Cmd.(*syntax.BinaryCmd); ok {
-		return c.piped(pipe.X).piped(pipe.Y)
-	}
-
-	c = c.redirected(statement)
-	words := append(wordsOf(statement), "")
-	switch program := programName(words[0]); {
-	case program == "printf": // of a variable that has the body
-		c.getsBody = len(words) > 2 && words[1] == "%s"
-	case slices.Contains(keepEnding, program), program == "jq" && slices.ContainsFunc(words, joinsOutput.MatchString):
-		c.getsBody = c.getsBody && !slices.ContainsFunc(words[1:], namesFile)
-	default:
-		c.getsBody = false
-	}
-	return c
-}
-
-var (
-	joinsOutput  = regexp.MustCompile(`^-[a-zA-Z]*j|^--join-output$`)
-	fileVariable = regexp.MustCompile(`^\$\{?[A-Za-z_]`)
-)
-
-// namesFile reports whether a filter's argument gives it another input.
-func namesFile(argument string) bool {
-	info, err := os.Stat(argument)
-	return fileVariable.MatchString(argument) || err == nil && info.Mode().IsRegular() && !strings.HasPrefix(argument, "/dev/")
 }
 
 // wordsOf returns the name and the arguments of a simple command, without their quotes, and nil for any other statement.
