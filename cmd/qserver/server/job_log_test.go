@@ -145,7 +145,7 @@ func TestJobLogAfterFailover(t *testing.T) {
 	var jobs []apitypes.LoggedJob
 	harness.Eventually(t, "the job is logged", func() bool { jobs = searchLog(t, nodes[0], "", "", 200).Jobs; return len(jobs) > 0 })
 	old := slices.Index(c.Peers, jobs[0].Attempts[0].Node)
-	other, third := (old+1)%3, (old+2)%3
+	other := (old + 1) % 3
 
 	nodes[old].Stop()
 	client := connect(t, nodes[other])
@@ -176,8 +176,11 @@ func TestJobLogAfterFailover(t *testing.T) {
 		t.Error("a node with an -auth-file was searched for an anonymous user")
 	}
 
-	nodes[other].Stop()
-	nodes[third].Stop()
+	// A node that kept running could become the leader, and would close its connections on losing the majority.
+	for _, node := range nodes {
+		node.Stop()
+	}
+	start(old, "-data", nodes[old].Dir, "-auth-file", users)
 	if h := searchLog(t, nodes[old], "ann", "search=4711", 200); len(h.Jobs) != 1 || len(unsearched(h)) != 2 {
 		t.Errorf("without a majority, got %+v", h)
 	}
