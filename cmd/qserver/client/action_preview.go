@@ -179,7 +179,7 @@ func (p *actionPreview) text(width int) string {
 		line("%s", unreadText(*p.Unread, p.action.State))
 	}
 	if p.Expired > 0 {
-		line("skipping %d expired %s; to select only those, add -error expired",
+		line("skipping the queue's %d expired %s; to select only those, add -error expired",
 			p.Expired, cli.Plural(int(p.Expired), "message"))
 	}
 	if p.newDestination {
