@@ -42,6 +42,7 @@ func (p pair) start(exposedHost string) {
 // replicationStatus is the response of /api/v1/replication.
 type replicationStatus struct {
 	Role   string
+	Node   string // empty while the server starts
 	LSN    uint64
 	Chain  uint32
 	Master struct{ State, Error string }
@@ -52,14 +53,14 @@ func (s *server) replication() (status replicationStatus, err error) {
 	return status, err
 }
 
-// isMaster waits until the server either reports that it is a slave, or is a master that accepts writes.
+// isMaster waits until the server either has started as a slave, or is a master that accepts writes.
 func (s *server) isMaster() bool {
 	s.T.Helper()
 
 	var status replicationStatus
 	s.tr.await(s.host+" reports its role", func() (err error) {
 		status, err = s.replication()
-		if err != nil || status.Role == "slave" {
+		if err != nil || status.Role == "slave" && status.Node != "" {
 			return err
 		}
 		return s.checkReady()
