@@ -30,8 +30,10 @@
 //
 // TestRetriesInAnOutage stops PostgreSQL while the backlog consists of each framework's own retries.
 //
-// bystanderTable is its second half, in which a store only appears to be down. One job fails, and the ten behind it must run
-// within ten seconds. Its control is release 1.6 of the client packages, which check no store.
+// TestRetriesThroughCrashes kills qserver under jobs that retry themselves, and counts them.
+//
+// bystanderTable is outageTable's second half, in which a store only appears to be down. One job fails, and the ten behind it
+// must run within ten seconds. Its control is release 1.6 of the client packages, which check no store.
 //
 // # The frameworks' records
 //
