@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"regexp"
@@ -22,6 +23,7 @@ import (
 // longOutageApp is a framework in [BenchmarkTargetLongOutage]. Its producer enqueues a job with one attempt for each
 // line of its input, which is the job's name. A job notes "start NAME TIME", inserts an order, and notes
 // "end NAME TIME". A name that starts with "trickle" omits the insert, and one that starts with "group" has a group.
+// One that starts with "declined" throws an error of its own before the insert.
 type longOutageApp struct {
 	name, queue      string
 	producer, worker func(*outage) *exec.Cmd
@@ -66,6 +68,7 @@ func phpTimedJobs(execute, dispatch string) string {
 	return `while ($name = trim((string) fgets(STDIN))) {
 		$group = str_starts_with($name, 'group') ? 'group' : null;
 		$write = str_starts_with($name, 'trickle') ? '' : '` + execute + `("INSERT INTO orders DEFAULT VALUES");';
+		$write = str_starts_with($name, 'declined') ? 'throw new \DomainException("declined");' : $write;
 		$code = "note('start $name ' . microtime(true)); $write note('end $name ' . microtime(true));";
 		` + dispatch + `
 	}`
@@ -96,6 +99,9 @@ func BenchmarkTargetLongOutage(b *testing.B) {
 
 		if cost.dead+cost.lost+cost.waiting > 0 || cost.mostRuns > 6 || !cost.inOrder {
 			t.Errorf("got %v, want all jobs to succeed within six runs, and the group in order", cost)
+		}
+		if cost.declinedRuns != 2 {
+			t.Errorf("two jobs that fail for their own reason ran %d times, want once each", cost.declinedRuns)
 		}
 		testmode.Target(b, app.name+": catching up", max(cost.late, cost.groupLate), 30*time.Second+o.workOff)
 	}
@@ -228,8 +234,11 @@ func (o *longOutage) trickle(done func() bool) {
 func (o *longOutage) measure(length, limit time.Duration) longOutageCost {
 	o.postgres.Stop(syscall.SIGINT)
 	stopped := time.Now()
+	o.send("declined", 1)
 	o.send("group", 3)
-	o.send("job", 40)
+	o.send("job", 8)
+	o.send("declined", 1) // for a worker that knows of the outage
+	o.send("job", 32)
 	o.trickle(func() bool { return time.Since(stopped) >= length })
 
 	o.postgres.Start()
@@ -238,20 +247,33 @@ func (o *longOutage) measure(length, limit time.Duration) longOutageCost {
 	o.trickle(func() bool {
 		caughtUp := o.count("end "+o.latest) > 0 // so the producer holds no job back
 		state := o.server.State(o.T, o.app.queue)
-		cost.dead = state.Dead
+		cost.dead = state.Dead - o.deadLetters("declined")
 		cost.waiting = state.Ready + state.Reserved + state.Delayed
 		return (caughtUp && cost.waiting == 0) || time.Since(recovered) >= limit
 	})
 
 	cost.restarts = o.boots - len(o.workers)
+	cost.declinedRuns = o.count("start declined")
+	maps.DeleteFunc(o.sent, func(name string, _ time.Time) bool { return strings.HasPrefix(name, "declined") })
 	cost.addEvents(o.events(), o.sent, recovered)
 	return cost
+}
+
+// deadLetters counts those whose line in a listing contains text.
+func (o *longOutage) deadLetters(text string) (n int) {
+	for line := range strings.Lines(o.server.MustRun(o.T, "peek", o.app.queue, "-state", "dead", "-n", "100", "-json")) {
+		if strings.Contains(line, text) {
+			n++
+		}
+	}
+	return n
 }
 
 // longOutageCost is the result of a run.
 type longOutageCost struct {
 	dead, lost, waiting int // of the jobs that have not succeeded; lost are those that have left the server
 	repeats, mostRuns   int
+	declinedRuns        int           // of the jobs that fail for their own reason, which the other fields leave out
 	late, groupLate     time.Duration // from the recovery to the last success; limit if a job still waited then
 	limit, trickleWait  time.Duration
 	inOrder             bool

@@ -9,6 +9,8 @@ from outage import app, log
 @app.task(name="timed")
 def timed(name: str) -> None:
     log(f"start {name} {time.time()}")
+    if name.startswith("declined"):
+        raise ValueError("declined")
     if not name.startswith("trickle"):
         with connection.cursor() as cursor:
             cursor.execute("INSERT INTO orders DEFAULT VALUES")

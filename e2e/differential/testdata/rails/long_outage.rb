@@ -8,6 +8,8 @@ class TimedJob < ActiveJob::Base
 
   def perform(name)
     event("start #{name} #{Time.now.to_f}")
+    raise "declined" if name.start_with?("declined")
+
     Order.create! unless name.start_with?("trickle")
     event("end #{name} #{Time.now.to_f}")
   end
