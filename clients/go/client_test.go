@@ -177,9 +177,9 @@ func TestOldServerIsRefused(t *testing.T) {
 			return err
 		}
 
-		for response, release := range map[string]string{"VERSION 1.8.0+0123456789ab": "1.8", "VERSION 1.0.3": "1.0"} {
+		for response, release := range map[string]string{"VERSION 1.9.0+0123456789ab": "1.9", "VERSION 1.0.3": "1.0"} {
 			want := "the server runs qserver " + release +
-				", but this package needs 1.9 or later: upgrade the server first, as docs/upgrading.md describes"
+				", but this package needs 2.0 or later: upgrade the server first, as docs/upgrading.md describes"
 			err := enqueue(response)
 			if !errors.Is(err, ErrRefused) || errors.Is(err, ErrUnknownOutcome) || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s%s: got %v, want a certain refusal with %q", login, response, err, want)
@@ -188,7 +188,7 @@ func TestOldServerIsRefused(t *testing.T) {
 		wantCounts(t, connect(t, login+addr+patient), "q", Counts{})
 
 		for _, response := range []string{
-			"VERSION 1.9.0", "VERSION 1.10.0", "VERSION 2.0.0", "VERSION devel", "ERROR", "SERVER_ERROR busy", "a proxy",
+			"VERSION 2.0.0", "VERSION 10.1.0", "VERSION devel", "ERROR", "SERVER_ERROR busy", "a proxy",
 		} {
 			if err := enqueue(response); err != nil {
 				t.Errorf("%s%s: %v", login, response, err)

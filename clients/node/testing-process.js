@@ -37,9 +37,8 @@ function findBinary() {
   });
   if (error) throw new Error(`cannot run the server's binary ${name} (${error.message}): ${ADVICE}`);
 
-  const [, major, minor] = (/^qserver v?(\d+)\.(\d+)/.exec(stdout) ?? []).map(Number);
-  if (major > 1 || (major === 1 && minor >= 9)) return { binary, major };
-  throw new Error(`${binary} is not qserver 1.9 or later (its version is '${stdout.trim().slice(0, 80)}'): ${ADVICE}`);
+  if (Number(/^qserver v?(\d+)\./.exec(stdout)?.[1]) >= 2) return binary;
+  throw new Error(`${binary} is not qserver 2.0 or later (its version is '${stdout.trim().slice(0, 80)}'): ${ADVICE}`);
 }
 
 /**
@@ -47,7 +46,7 @@ function findBinary() {
  * sessions, so that a signal to its group cannot end the watchdog first.
  */
 class ServerProcess {
-  #program = findBinary();
+  #binary = findBinary();
   #directory = mkdtempSync(join(Buffer.byteLength(resolve(tmpdir())) <= MAX_PARENT ? resolve(tmpdir()) : '/tmp', DIRECTORY_PREFIX));
   socket = join(this.#directory, 'socket');
   #watchdog = spawn('/bin/sh', ['-c', WATCHDOG, 'sh', this.#directory], {
@@ -86,7 +85,7 @@ class ServerProcess {
     const env = { ...Object.fromEntries(inherited), DATABASE_URL: databaseUrl, QSERVER_URL: serverUrl, QSERVER_CONFIG: devNull };
     return new Promise((relayed, reject) => {
       const options = { env, timeout: WAIT_LIMIT * 1000 };
-      execFile(this.#program.binary, ['relay', '-once'], options, (error) => (error ? reject(error) : relayed()));
+      execFile(this.#binary, ['relay', '-once'], options, (error) => (error ? reject(error) : relayed()));
     });
   }
 
@@ -104,7 +103,6 @@ class ServerProcess {
   async #start(port) {
     if (this.#closed) throw new Error('the test server is closed');
     // The first start is synchronous, so that it overlaps the application's imports.
-    if (this.#server && this.#program.major < 2) await this.#stop();
     this.#server?.stdin.write('\n'); // makes it start over, which is faster than a new process
     const server = this.#server ?? this.#spawn(port);
 
@@ -135,14 +133,7 @@ class ServerProcess {
 
   /** @param {number} port */
   #spawn(port) {
-    let mode = ['test-server'];
-    if (this.#program.major < 2) {
-      const data = join(this.#directory, 'data');
-      mode = ['-data', data, '-listen', '127.0.0.1:0', '-sync', 'never', '-allow-flush-all'];
-      rmSync(data, { recursive: true, force: true });
-    }
-
-    const server = spawn(this.#program.binary, [...mode, '-socket', this.socket, '-admin', `127.0.0.1:${port}`], {
+    const server = spawn(this.#binary, ['test-server', '-socket', this.socket, '-admin', `127.0.0.1:${port}`], {
       env: environment(), stdio: ['pipe', 'ignore', 'pipe'], detached: true,
     });
     server.stdin.on('error', () => {}); // its exit is reported

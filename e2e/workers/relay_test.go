@@ -413,7 +413,7 @@ func startServerWithoutOutbox(t *testing.T) string {
 
 	responses := map[string]string{
 		"stats qserver":  "END",
-		"version":        "VERSION 1.9.0",
+		"version":        "VERSION 2.0.0",
 		"stats settings": "STAT maxconns 1024\r\nEND",
 	}
 	go func() {

@@ -33,7 +33,7 @@ var readyLog = regexp.MustCompile(`(?s)admin port open" address=(\S+).*msg=ready
 
 // startProcess starts a server that ends with t, and returns the path of its socket and the address of its HTTP port.
 func startProcess(t testing.TB) (socket, admin string, err error) {
-	binary, major, err := findBinary()
+	binary, err := findBinary()
 	if err != nil {
 		return "", "", err
 	}
@@ -69,11 +69,7 @@ func startProcess(t testing.TB) (socket, admin string, err error) {
 	defer log.Close()
 
 	socket = filepath.Join(dir, "socket")
-	mode := []string{"test-server"}
-	if major < 2 {
-		mode = []string{"-data", filepath.Join(dir, "data"), "-listen", "127.0.0.1:0", "-sync", "never", "-allow-flush-all"}
-	}
-	server := command(context.Background(), binary, append(mode, "-socket", socket, "-admin", "127.0.0.1:0")...)
+	server := command(context.Background(), binary, "test-server", "-socket", socket, "-admin", "127.0.0.1:0")
 	server.Stdout, server.Stderr = log, log
 	if _, err := server.StdinPipe(); err != nil { // the server ends with its input, which Wait closes
 		return "", "", err
@@ -114,24 +110,24 @@ func startProcess(t testing.TB) (socket, admin string, err error) {
 	return socket, admin, nil
 }
 
-// findBinary returns the server's binary and its major version.
-func findBinary() (binary string, major int, err error) {
+// findBinary returns the server's binary.
+func findBinary() (binary string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 	defer cancel()
 
 	binary = cmp.Or(os.Getenv("QSERVER_BIN"), "qserver")
 	output, err := command(ctx, binary, "-version").Output()
 	if err != nil {
-		return "", 0, fmt.Errorf("cannot run the server's binary %s (%w): %s", binary, err, advice)
+		return "", fmt.Errorf("cannot run the server's binary %s (%w): %s", binary, err, advice)
 	}
 
-	var minor int
+	var major int
 	version := strings.TrimSpace(string(output))
-	fmt.Sscanf(strings.Replace(version, "qserver v", "qserver ", 1), "qserver %d.%d", &major, &minor)
-	if slices.Compare([]int{major, minor}, []int{1, 9}) < 0 {
-		return "", 0, fmt.Errorf("%s is not qserver 1.9 or later (its version is %.80q): %s", binary, version, advice)
+	fmt.Sscanf(strings.Replace(version, "qserver v", "qserver ", 1), "qserver %d.", &major)
+	if major < 2 {
+		return "", fmt.Errorf("%s is not qserver 2.0 or later (its version is %.80q): %s", binary, version, advice)
 	}
-	return binary, major, nil
+	return binary, nil
 }
 
 // command omits the variables that the server would read as flags. The child has its own session, so that neither

@@ -209,8 +209,8 @@ func TestEnvironment(t *testing.T) {
 func TestUnusableBinary(t *testing.T) {
 	for script, want := range map[string]string{
 		"exit 1":             "cannot run.*go install.*QSERVER_BIN",
-		"echo qserver 1.8.0": `1\.9 or later.*1\.8\.0.*go install`,
-		`[ "$1" = -version ] && exec echo qserver v1.10.0; echo no space >&2; exit 3`: "status 3\nno space",
+		"echo qserver 1.9.0": `2\.0 or later.*1\.9\.0.*go install`,
+		`[ "$1" = -version ] && exec echo qserver v2.0.0; echo no space >&2; exit 3`: "status 3\nno space",
 	} {
 		path := filepath.Join(t.TempDir(), "qserver")
 		check(t, os.WriteFile(path, []byte("#!/bin/sh\n"+script), 0o700))

@@ -38,20 +38,20 @@ async function fakeServer(t, respond, { version = 'VERSION 2.0.0', login } = {})
 }
 
 for (const [user, login] of [['', undefined], ['ann:s3cret@', 'ann s3cret']]) {
-  test(`only a server older than 1.9 is refused, ${login ? 'with' : 'without'} a login`, patient, async (t) => {
+  test(`only a server older than 2.0 is refused, ${login ? 'with' : 'without'} a login`, patient, async (t) => {
     let enqueues = 0;
     const enqueue = async (version) => {
       const server = await fakeServer(t, () => ++enqueues && 'HD c7', { version, login });
       return new Client(`${user}${server.address}?timeout=60`).enqueue('q', 'x');
     };
 
-    for (const [version, release] of [['VERSION 1.8.0+0123456789ab', '1.8'], ['VERSION 1.0.3', '1.0']]) {
+    for (const [version, release] of [['VERSION 1.9.0+0123456789ab', '1.9'], ['VERSION 1.0.3', '1.0']]) {
       await assert.rejects(enqueue(version), new RegExp(`^RefusedError: 127.0.0.1:\\d+: the server runs qserver ${release}, `
-        + 'but this package needs 1.9 or later: upgrade the server first, as docs/upgrading.md describes$'));
+        + 'but this package needs 2.0 or later: upgrade the server first, as docs/upgrading.md describes$'));
     }
     assert.equal(enqueues, 0);
 
-    for (const version of ['VERSION 1.9.0', 'VERSION 1.10.0', 'VERSION 2.0.0', 'VERSION devel', 'ERROR', 'SERVER_ERROR busy', 'a proxy']) {
+    for (const version of ['VERSION 2.0.0', 'VERSION 10.1.0', 'VERSION devel', 'ERROR', 'SERVER_ERROR busy', 'a proxy']) {
       assert.equal(await enqueue(version), 7, version);
     }
   });

@@ -168,10 +168,11 @@ test('reset starts no process', async (t) => {
   await second.close();
 });
 
-test('reset restarts a 1.9 server, and leaves a port that was taken meanwhile', async (t) => {
+test('reset replaces a server that cannot start over, as when its port was taken', async (t) => {
   const path = `${temporaryDirectory()}/qserver`;
-  const script = `case "$*" in -version) exec echo qserver 1.9.0;; test-server*) exit 2;;
-    *'-admin 127.0.0.1:'[1-9]*) exit 1;; esac; exec '${process.env.QSERVER_BIN || 'qserver'}' "$@"`;
+  const binary = process.env.QSERVER_BIN || 'qserver';
+  // The first server's input ends at the reset, so it exits.
+  const script = `if [ "$1" = test-server ] && mkdir "$0.started"; then read -r line | '${binary}' "$@"; else exec '${binary}' "$@"; fi`;
   writeFileSync(path, `#!/bin/sh\n${script}`, { mode: 0o700 });
   setVariables(t, { QSERVER_BIN: path });
 
@@ -187,10 +188,10 @@ test('an unusable binary gets a clear error', async (t) => {
   setVariables(t, { QSERVER_BIN: path });
   assert.throws(() => new Server(), /ENOENT.*go install.*QSERVER_BIN/);
 
-  writeFileSync(path, '#!/bin/sh\necho qserver 1.8.0', { mode: 0o700 });
-  assert.throws(() => new Server(), /1\.9 or later.*1\.8\.0.*go install/);
+  writeFileSync(path, '#!/bin/sh\necho qserver 1.9.0', { mode: 0o700 });
+  assert.throws(() => new Server(), /2\.0 or later.*1\.9\.0.*go install/);
 
-  writeFileSync(path, '#!/bin/sh\n[ "$1" = -version ] && exec echo qserver 1.10.0\necho no space >&2; exit 3');
+  writeFileSync(path, '#!/bin/sh\n[ "$1" = -version ] && exec echo qserver 2.0.0\necho no space >&2; exit 3');
   await assert.rejects(new Server().bodies('mail'), /status 3\nno space/);
 });
 
