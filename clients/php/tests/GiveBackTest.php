@@ -27,7 +27,6 @@ final class GiveBackTest extends TestCase
                 'time' => GiveBack::last($job)?->time,
                 'next' => GiveBack::next($job, 0, 'database', '')?->count,
             ]));
-            self::assertSame($case['for_reads'] ?? false, GiveBack::last($job)?->forReads ?? false);
         }
     }
 

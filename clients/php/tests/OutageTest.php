@@ -4,7 +4,6 @@ declare(strict_types=1);
 
 namespace Qserver\Tests;
 
-use Closure;
 use PDOException;
 use Qserver\Client;
 use Qserver\Consumer;
@@ -27,8 +26,6 @@ final class OutageTest extends TestCase
     /** The database's health, or the error of its client. */
     private string $answer = 'writable';
     private bool $isOpen = true;
-    /** If set, the database's answer once the worker has closed its connection. */
-    private ?string $answerWhenClosed = null;
     private int $checks = 0;
     private float $checkedAt = 0;
     private float $checkSeconds = 0;
@@ -52,31 +49,31 @@ final class OutageTest extends TestCase
         parent::tearDown();
     }
 
-    /** @return array<string, array{string, string, Throwable, ?int}> */
-    public static function failures(): array
+    /**
+     * @testWith ["writable", "25006", null]
+     *           ["no route", "08006", 5]
+     *           ["no route", "57014", 5]
+     *           ["read-only", "25006", 5]
+     *           ["read-only", "08006", null]
+     *           ["unknown", "25006", null]
+     *           ["SQLSTATE[42501]: Insufficient privilege", "08006", null]
+     */
+    public function testExcuse(string $health, string $state, ?int $want): void
     {
-        $bug = new RuntimeException('a bug');
-        $refusal = new RuntimeException('wrapped', 0, new PDOException('SQLSTATE[25006]: Read only sql transaction'));
-        return [
-            'healthy' => ['writable', 'writable', $refusal, null],
-            'unreachable' => ['writable', self::DOWN, $bug, 5],
-            'no longer writable' => ['writable', 'read-only', $bug, 5],
-            'read-only by design' => ['read-only', 'read-only', $bug, null],
-            'read-only since before the start' => ['read-only', 'read-only', $refusal, 5],
-            'another service is read-only' => ['read-only', 'read-only', new RuntimeException('read-only mode'), null],
-            'declared read-only' => ['unknown', 'unknown', $refusal, null],
-            'check not permitted' => ['writable', 'SQLSTATE[42501]: Insufficient', $bug, null],
-        ];
+        $this->answer = $health;
+        self::assertSame([$want, $want !== null], [$this->failJob(1, self::error($state)), $this->guard->isPaused()]);
     }
 
-    /** @dataProvider failures */
-    public function testExcuse(string $before, string $after, Throwable $error, ?int $want): void
+    public function testOwnFailureDuringAnOutage(): void
     {
-        $this->answer = $before;
-        $this->guard->recover();
-
-        $this->answer = $after;
-        self::assertSame($want, $this->failJob(1, $error));
+        $this->beginOutage();
+        foreach (['before it is known' => 0, 'once it is known' => 1] as $when => $checks) {
+            foreach ([new RuntimeException('declined'), self::error('23505'), null] as $error) {
+                self::assertNull($this->guard->excuse(self::givenBack(1), $error), $when);
+            }
+            self::assertSame([$checks, $checks === 1], [$this->checks, $this->guard->isPaused()], $when);
+            $this->failJob(1);
+        }
     }
 
     public function testPausesOfALongOutage(): void
@@ -182,7 +179,6 @@ final class OutageTest extends TestCase
     public function testPassingOverMakesFewChecks(int $checkSeconds, int $maxChecks): void
     {
         $this->answer = self::DOWN;
-        $this->isOpen = false;
         $this->checkSeconds = $checkSeconds;
         $job = self::givenBack(5);
         $latest = 0;
@@ -201,7 +197,7 @@ final class OutageTest extends TestCase
     public function testShortCheckOfASlowStorePassesNoJobOver(): void
     {
         Simulation::$current = null;
-        $store = Store::redis(time(...), static fn (): int => sleep(600));
+        $store = Store::redis(static fn (): int => sleep(600));
         $store->check(0.01, null);
         self::assertSame([Store::NO_ANSWER, 0.0], [$store->health, $store->standsUntil]);
     }
@@ -209,7 +205,7 @@ final class OutageTest extends TestCase
     public function testWorkerThatOnlyPassesJobsOver(): void
     {
         $this->answer = self::DOWN;
-        $job = self::givenBack(5);
+        $job = self::givenBack(5, error: 'read-only');
         $this->world->now += 1;
         $this->guard->noteSuccess();
         $this->passOver($job);
@@ -232,59 +228,45 @@ final class OutageTest extends TestCase
     public function testNoteExcusesNoOtherJob(string $answer): void
     {
         $this->answer = $answer;
-        $this->isOpen = false;
-        self::assertSame(5, $this->passOver(self::givenBack(1)));
+        self::assertSame(5, $this->passOver(self::givenBack(1, error: 'read-only')));
 
         self::assertNull($this->passOver(self::job(2)));
         self::assertNull($this->failJob(2, new RuntimeException('a bug')));
     }
 
     /**
-     * @testWith ["read-only", "SQLSTATE[08006]", false, null]
-     *           ["writable", "SQLSTATE[08006]", false, 5]
-     *           ["read-only", "SQLSTATE[25006]", false, 5]
-     *           ["read-only", "SQLSTATE[08006]", true, 10]
+     * @testWith ["08006", null]
+     *           ["25006", 5]
+     *           ["53100", 5]
      */
-    public function testReplicaInANewProcess(string $before, string $error, bool $hasNote, ?int $want): void
+    public function testReplicaInANewProcess(string $state, ?int $want): void
     {
-        $this->answer = $before;
         $this->beginOutage();
-        $job = $hasNote ? self::givenBack(1) : self::job(1);
-        $note = $this->guard->excuse($job, new PDOException($error))->errorOf($job);
+        $note = $this->guard->excuse(self::job(1), self::error($state))->errorOf(self::job(1));
 
         $this->startProcess();
         $this->answer = 'read-only';
         self::assertSame($want, $this->passOver(new Job('', 'jobs', 1, '1', previousError: $note)));
     }
 
-    public function testNoteForReadsInAProcessThatHasWritten(): void
-    {
-        $job = new Job('', 'jobs', 1, '1', previousError: "waiting for database: \ngive-back 1 at 1000 for reads");
-        $this->guard->recover();
-
-        $this->answer = 'read-only';
-        $this->world->now += 5;
-        self::assertSame(5, $this->passOver($job));
-    }
-
     /**
-     * @testWith ["writable", "redis"]
+     * @testWith ["writable", null]
      *           ["no route", "database"]
      */
-    public function testNoteNamesAStoreThatIsDown(string $database, string $want): void
+    public function testOnlyTheBlamedStoreCounts(string $database, ?string $want): void
     {
         $this->answer = $database;
-        $this->startProcess(Store::redis(time(...), static fn (): never => throw new RuntimeException('refused')));
-        self::assertSame($want, $this->guard->excuse(self::job(1), new PDOException('an error'))->store);
+        $this->startProcess(Store::redis(static fn (): never => throw new RuntimeException('refused')));
+        self::assertSame(5, $this->passOver(self::givenBack(1, Store::REDIS)));
+        self::assertSame($want, $this->guard->excuse(self::job(1), self::error('08006'))?->store);
     }
 
-    public function testNewProcessExpectsWrites(): void
+    public function testNoteOfARefusedWrite(): void
     {
         $this->answer = 'read-only';
-        $this->guard->recover();
         self::assertNull($this->passOver(self::job(1)), 'a job without a note');
         self::assertNull($this->passOver(self::givenBack(1, Store::REDIS)), 'a job that waits for another store');
-        self::assertSame(5, $this->passOver(self::givenBack(1)));
+        self::assertSame(5, $this->passOver(self::givenBack(1, error: 'Read only sql transaction')));
         self::assertStringContainsString('Pwaiting=database', end($this->node->requests));
 
         $this->answer = 'writable';
@@ -293,17 +275,17 @@ final class OutageTest extends TestCase
         self::assertFalse($this->isOpen, 'the connection from before the recovery');
     }
 
-    public function testOwnFailureAfterAShortOutage(): void
+    public function testFailureAfterAShortOutage(): void
     {
         $this->beginOutage();
         $this->failJob(1);
         $this->sitOutPause();
 
         $this->answer = 'writable';
-        $this->world->now += 10;
+        $this->world->now += 60;
         $this->guard->recover();
         self::assertNull($this->passOver(self::job(2)));
-        self::assertNull($this->failJob(2, new RuntimeException('a bug')));
+        self::assertNull($this->failJob(2));
     }
 
     public function testConnectionThatAnOutageHasBroken(): void
@@ -311,6 +293,7 @@ final class OutageTest extends TestCase
         $lost = new PDOException('server closed the connection unexpectedly');
         self::assertNull($this->failJob(1, $lost), 'no outage is known');
         self::assertSame(2, $this->guard->excuse(self::givenBack(1), $lost)?->count, 'another worker has seen it');
+        self::assertNull($this->guard->excuse(self::givenBack(1), self::error('57014')), 'a slow query');
 
         $this->world->now += 10;
         $this->answer = self::DOWN;
@@ -346,7 +329,7 @@ final class OutageTest extends TestCase
         self::assertNull($this->failJob(7));
 
         $this->answer = self::DOWN;
-        $this->failJob(8, new PDOException(self::DOWN));
+        $this->failJob(8);
         self::assertStringContainsString('does not accept writes', end($this->log), 'the next outage');
     }
 
@@ -363,17 +346,11 @@ final class OutageTest extends TestCase
         self::assertFalse($this->guard->isPaused());
     }
 
-    public function testOrdinaryFailuresMakeFewChecks(): void
+    public function testOutageJustAfterAHealthyCheck(): void
     {
-        for ($id = 0; $id < 300; $id++) {
-            self::assertNull($this->failJob($id, new RuntimeException('a bug')));
-            $this->world->now += 0.01;
-        }
-        self::assertLessThanOrEqual(4, $this->checks);
-
-        $this->failJob(300, new RuntimeException('a bug'));
-        $this->answer = self::DOWN;
-        self::assertSame(5, $this->failJob(301, new RuntimeException('a bug', 0, new PDOException(self::DOWN))));
+        self::assertNull($this->failJob(1));
+        $this->beginOutage();
+        self::assertSame(5, $this->failJob(2));
     }
 
     public function testSuccessMakesNoCheck(): void
@@ -383,51 +360,7 @@ final class OutageTest extends TestCase
             $this->guard->recover();
             $this->world->now += 10;
         }
-        self::assertSame(1, $this->checks, 'only when the store is first used');
-    }
-
-    public function testStoreThatHasNeverWorked(): void
-    {
-        $this->answer = self::DOWN;
-        $this->isOpen = false;
-        self::assertNull($this->failJob(1, new RuntimeException('a bug')));
-        self::assertSame(5, $this->failJob(2, new PDOException(self::DOWN)));
-
-        $this->sitOutPause();
-        $this->guard->noteSuccess();
-        self::assertNull($this->failJob(3, new RuntimeException('a bug')));
-    }
-
-    public function testWorkerHoldsTheLastConnection(): void
-    {
-        $this->answer = 'too many connections';
-        $this->answerWhenClosed = 'writable';
-        self::assertNull($this->failJob(1));
-    }
-
-    public function testWorkerHoldsTheLastConnectionBeforeANotedJob(): void
-    {
-        $this->answer = 'too many connections';
-        $this->answerWhenClosed = 'writable';
-        $this->guard->recover();
-        self::assertNull($this->passOver(self::givenBack(5)));
-    }
-
-    public function testWorkerHoldsTheLastConnectionToRedis(): void
-    {
-        $isOpen = fn (): bool => $this->isOpen;
-        $this->startProcess(Store::redis($isOpen, static fn (): never => throw new RuntimeException(
-            $isOpen() ? 'ERR max number of clients reached' : 'NOPERM',
-        )));
-        self::assertNull($this->failJob(1));
-    }
-
-    public function testChangedPasswordKeepsTheConnection(): void
-    {
-        $this->answer = 'password authentication failed';
-        $this->failJob(1);
-        $this->sitOutPause();
-        self::assertTrue($this->isOpen);
+        self::assertSame(0, $this->checks);
     }
 
     public function testRestartOfDatabaseThatIsReadOnlyByDesign(): void
@@ -439,6 +372,7 @@ final class OutageTest extends TestCase
         $this->sitOutPause();
         self::assertSame('the database accepts writes again', $this->log[1]);
         self::assertNull($this->passOver($job));
+        self::assertSame(2, $this->guard->excuse($job, self::error('25006'))?->count, 'if it does write');
     }
 
     /**
@@ -450,16 +384,16 @@ final class OutageTest extends TestCase
     public function testMysqlAndMariadb(string $switches, string $want): void
     {
         $query = static fn (): string => $switches;
-        self::assertSame($want, Store::database('mysql', time(...), static fn (): Closure => $query)->ask());
+        self::assertSame($want, Store::database(static fn (): array => ['mysql', $query])->ask());
     }
 
     public function testConnectionToFormerPrimary(): void
     {
-        $this->failJob(1, new PDOException('SQLSTATE[23505]: Unique violation'));
+        $this->failJob(1, self::error('23505'));
         $this->guard->recover();
         self::assertTrue($this->isOpen);
 
-        $this->failJob(2, new PDOException('SQLSTATE[25006]: Read only sql transaction'));
+        $this->failJob(2, self::error('25006'));
         $this->guard->recover();
         self::assertFalse($this->isOpen);
     }
@@ -467,14 +401,14 @@ final class OutageTest extends TestCase
     public function testFrozenStore(): void
     {
         Simulation::$current = null;
-        $store = Store::redis(time(...), static fn (): int => sleep(600));
+        $store = Store::redis(static fn (): int => sleep(600));
         $store->check(Store::CHECK_SECONDS, static fn (): bool => true);
         self::assertSame(Store::NO_ANSWER, $store->health);
     }
 
     public function testRedisThatForbidsTheCheck(): void
     {
-        $store = Store::redis(time(...), static fn (): never => throw new RuntimeException('NOPERM No permissions'));
+        $store = Store::redis(static fn (): never => throw new RuntimeException('NOPERM No permissions'));
         self::assertSame('unknown', $store->ask());
     }
 
@@ -516,31 +450,27 @@ final class OutageTest extends TestCase
             $this->world->now += $this->checkSeconds;
             return str_contains($this->answer, ' ') ? throw new PDOException($this->answer) : $this->answer;
         };
-        $stores[] = Store::database('pgsql', fn (): bool => $this->isOpen, static fn (): Closure => $query);
-        $disconnect = function (): void {
-            $this->isOpen = false;
-            $this->answer = $this->answerWhenClosed ?? $this->answer;
-        };
+        $stores[] = Store::database(static fn (): array => ['pgsql', $query]);
+        $disconnect = fn (): bool => $this->isOpen = false;
         $log = fn (string $line): string => $this->log[] = $line;
-        $this->guard = new Guard(static fn (): array => $stores, $disconnect, static fn (): bool => false, $log);
+        $this->guard = new Guard($stores, $disconnect, static fn (): bool => false, $log);
     }
 
     private function beginOutage(): void
     {
-        $this->guard->recover();
         $this->answer = self::DOWN;
     }
 
     /** Returns the delay of the give-back, if there is one. */
     private function failJob(int $id, ?Throwable $error = null): ?int
     {
-        return $this->guard->excuse(self::job($id), $error)?->delay;
+        return $this->guard->excuse(self::job($id), $error ?? self::error('08006'))?->delay;
     }
 
     /** Fails the job on the database, and returns its next delivery, or null if it has used an attempt. */
     private function giveBack(Job $job): ?Job
     {
-        $error = $this->guard->excuse($job, new PDOException(self::DOWN))?->errorOf($job);
+        $error = $this->guard->excuse($job, self::error('08006'))?->errorOf($job);
         return $error === null ? null : new Job('', 'jobs', $job->id, '1', $job->attempt, previousError: $error);
     }
 
@@ -566,14 +496,21 @@ final class OutageTest extends TestCase
         return (int) round($this->world->now - $start);
     }
 
+    private static function error(string $state): PDOException
+    {
+        $error = new PDOException("SQLSTATE[$state]");
+        $error->errorInfo = [$state, 7, 'an error'];
+        return $error;
+    }
+
     private static function job(int $id): Job
     {
         return new Job('', 'jobs', $id, 'receipt');
     }
 
-    private static function givenBack(int $count, string $store = Store::DATABASE): Job
+    private static function givenBack(int $count, string $store = Store::DATABASE, string $error = 'refused'): Job
     {
-        $note = new GiveBack($store, $count, (int) Simulation::$current->now, 'refused');
+        $note = new GiveBack($store, $count, (int) Simulation::$current->now, $error);
         return new Job('', 'jobs', 1, '1', previousError: $note->errorOf(self::job(1)));
     }
 }

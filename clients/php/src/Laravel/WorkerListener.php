@@ -14,7 +14,6 @@ use Qserver\Consumer;
 use Qserver\Internal\Clock;
 use Qserver\Internal\Host;
 use Qserver\Internal\Outage\Guard;
-use Qserver\Internal\Outage\Store;
 use ReflectionProperty;
 use Throwable;
 
@@ -29,6 +28,8 @@ use Throwable;
  */
 final class WorkerListener
 {
+    private const REFUSED_LOGIN = '/authentication failed|to log in|Access denied|Login failed|NOAUTH|WRONGPASS/';
+
     /** A round has begun, and has not found a job. */
     private bool $inRound = false;
     /** @var list<string> the queues popped in this round */
@@ -153,7 +154,7 @@ final class WorkerListener
     {
         $this->stores ??= new ApplicationStores($this->app);
         return $this->guard ??= new Guard(
-            $this->stores->all(...),
+            $this->stores->all,
             $this->stores->disconnect(...),
             $this->isStopping(...),
             fn (string $message): mixed => $this->app->make('log')->warning("qserver: $message"),
@@ -217,7 +218,7 @@ final class WorkerListener
                 return $this->lastRestart !== $this->restartTime();
             }
         } catch (Throwable $error) {
-            if (preg_match(Store::REFUSED_LOGIN, $error->getMessage())) { // only a new process has the new password
+            if (preg_match(self::REFUSED_LOGIN, $error->getMessage())) { // only a new process has the new password
                 return true;
             }
         }

@@ -7,10 +7,12 @@ namespace Qserver\Symfony;
 use Psr\Log\LoggerInterface;
 use Qserver\Consumer;
 use Qserver\Internal\Host;
+use Qserver\Internal\Outage\Blame;
 use Qserver\Internal\Outage\GiveBack;
 use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Outage\Store;
 use Qserver\Job;
+use Symfony\Component\Console\Event\ConsoleErrorEvent;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
 use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Event;
@@ -28,8 +30,12 @@ use Throwable;
 final class OutageListener implements EventSubscriberInterface
 {
     private const BEFORE_RETRY = 2048;
+    private const AFTER_RETRY = 99;
+    private const AFTER_FAILURE_TRANSPORT = -101;
 
     private readonly Guard $guard;
+    /** The message that has failed for good, until the failure transport has had its turn. */
+    private ?DeliveryStamp $givenUp = null;
 
     public function __construct(
         ApplicationStores $stores,
@@ -38,7 +44,7 @@ final class OutageListener implements EventSubscriberInterface
     ) {
         $log = $logger ? $logger->error(...) : Host::log(...);
         $disconnect = static fn (string $kind) => $stores->disconnect($worker, $kind);
-        $this->guard = new Guard($stores->all(...), $disconnect, $worker->isStopping(...), $log);
+        $this->guard = new Guard($stores->all, $disconnect, $worker->isStopping(...), $log);
         $worker->outages = $this;
     }
 
@@ -47,7 +53,12 @@ final class OutageListener implements EventSubscriberInterface
         return [
             Event\WorkerStartedEvent::class => 'onStarted',
             Event\WorkerMessageHandledEvent::class => 'onHandled',
-            Event\WorkerMessageFailedEvent::class => ['onFailed', self::BEFORE_RETRY],
+            Event\WorkerMessageFailedEvent::class => [
+                ['onFailed', self::BEFORE_RETRY],
+                ['afterRetry', self::AFTER_RETRY],
+                ['afterFailureTransport', self::AFTER_FAILURE_TRANSPORT],
+            ],
+            'console.error' => 'onError', // as when a listener cannot release the message's lock
         ];
     }
 
@@ -76,28 +87,15 @@ final class OutageListener implements EventSubscriberInterface
         if ($error instanceof HandlerFailedException) {
             $hasNewStamps = count($envelope->all(HandledStamp::class)) > $delivery->handledBefore;
             $delivery->remainder = $hasNewStamps ? $envelope->withoutAll(DeliveryStamp::class) : null;
-            $error = current(array_filter($error->getWrappedExceptions(), Store::kindsIn(...))) ?: $delivery->error;
-        }
-
-        if ($this->giveBack($envelope, $error) && !$delivery->consumer->foundCanceled($delivery->job)) {
-            $event->setForRetry(); // so that later listeners do not take the failure as final
-        }
-    }
-
-    /** Returns a failed message to its queue if a store is down, and reports whether it did. */
-    public function giveBack(Envelope $envelope, Throwable $error): bool
-    {
-        $delivery = $envelope->last(DeliveryStamp::class);
-        if (!self::applies($delivery)) {
-            return false;
+            $error = current(array_filter($error->getWrappedExceptions(recursive: true), Blame::of(...))) ?: null;
         }
 
         $details = $envelope->last(ErrorDetailsStamp::class); // Messenger adds another after an ordinary failure
         $inherited = $details?->getExceptionClass() === GiveBack::class ? (int) $details->getExceptionCode() : 0;
         $excuse = fn (): ?GiveBack => $this->guard->excuse($delivery->job, $error, $inherited);
-        $giveBack = $this->withoutTimeouts($excuse);
+        $giveBack = $error === null ? null : $this->withoutTimeouts($excuse);
         if ($giveBack === null || $delivery->settled) {
-            return false;
+            return;
         }
 
         // The original would repeat the handlers that have succeeded. A copy has no note, so a stamp keeps the count. No
@@ -115,7 +113,39 @@ final class OutageListener implements EventSubscriberInterface
                 ? $delivery->consumer->ackReporting($delivery->job, skipped: true, reason: 'released')
                 : $delivery->consumer->giveBack($delivery->job, $giveBack);
         }
-        return true;
+        if (!$delivery->consumer->foundCanceled($delivery->job)) {
+            $event->setForRetry(); // so that later listeners do not take the failure as final
+        }
+    }
+
+    public function afterRetry(Event\WorkerMessageFailedEvent $event): void
+    {
+        $this->givenUp = $event->willRetry() ? null : $event->getEnvelope()->last(DeliveryStamp::class);
+    }
+
+    public function afterFailureTransport(): void
+    {
+        $this->givenUp = null;
+    }
+
+    public function onError(ConsoleErrorEvent $event): void
+    {
+        $this->buryDespite($this->givenUp, $event->getError());
+    }
+
+    /**
+     * Buries a message that has failed for good, if a later step throws. It would otherwise run again. Reports whether
+     * the worker can go on, which it can if it has only lost its database.
+     */
+    public function buryDespite(?DeliveryStamp $delivery, Throwable $error): bool
+    {
+        if ($delivery?->error === null || $delivery->checkLease !== null || !$this->worker->close($delivery)) {
+            return false;
+        }
+
+        RefusedCopy::bury($delivery, $error);
+        $this->guard->broken[] = Store::DATABASE;
+        return $delivery->waitsForStores && Blame::of($error)?->store === Store::DATABASE;
     }
 
     /** Requeues a job that is still waiting for its store, and reports whether it did. */

@@ -19,8 +19,10 @@ final class GiveBack
     public const WAITS = [1 => 60, 240, 960, 3840, 18000];
     /** The seconds after each give-back, and after each pass, until a worker looks at the job again. */
     public const DELAYS = [1 => 5, 10, 15, 20, 25];
+    /** Matches the error of a job whose write was refused. Only such a job waits for a store that is read-only. */
+    public const READ_ONLY = '/read.?only/i';
 
-    private const NOTE = '/(?:\A|\n)waiting for (\w+): ([^\n]*)\ngive-back ([1-5]) at (\d+)( for reads)?\z/';
+    private const NOTE = '/(?:\A|\n)waiting for (\w+): ([^\n]*)\ngive-back ([1-5]) at (\d+)(?: for reads)?\z/';
 
     public readonly int $delay;
 
@@ -28,14 +30,12 @@ final class GiveBack
      * @param string $store the kind of store that was down
      * @param int $count the number of this give-back, from 1
      * @param int $time in Unix seconds
-     * @param bool $forReads no worker that gave the job back had reason to expect writes
      */
     public function __construct(
         public readonly string $store,
         public readonly int $count,
         public readonly int $time,
-        private readonly string $error,
-        public readonly bool $forReads = false,
+        public readonly string $error,
     ) {
         $this->delay = self::DELAYS[$count];
     }
@@ -44,7 +44,7 @@ final class GiveBack
     public static function last(Job $job): ?self
     {
         return preg_match(self::NOTE, $job->previousError ?? '', $match)
-            ? new self($match[1], (int) $match[3], (int) $match[4], $match[2], isset($match[5]))
+            ? new self($match[1], (int) $match[3], (int) $match[4], $match[2])
             : null;
     }
 
@@ -52,19 +52,11 @@ final class GiveBack
      * Returns the give-back of a job that has just failed, or null if it has none left.
      *
      * @param int $inherited the give-backs of the job that this one replaces, if it is a copy
-     * @param bool $expectsWrites this worker has reason to expect that the store accepts writes
      */
-    public static function next(
-        Job $job,
-        int $inherited,
-        string $store,
-        string $error,
-        bool $expectsWrites = true,
-    ): ?self {
-        $last = self::last($job);
-        $used = $last?->count ?? ($job->previousError === null ? $inherited : 0);
-        $forReads = $store === Store::DATABASE && !$expectsWrites && ($last?->forReads ?? true);
-        return $used < count(self::WAITS) ? new self($store, $used + 1, time(), $error, $forReads) : null;
+    public static function next(Job $job, int $inherited, string $store, string $error): ?self
+    {
+        $used = self::last($job)?->count ?? ($job->previousError === null ? $inherited : 0);
+        return $used < count(self::WAITS) ? new self($store, $used + 1, time(), $error) : null;
     }
 
     /** Returns the error of the job's last real failure, if it has one. */
@@ -93,7 +85,6 @@ final class GiveBack
         preg_match('/^([^\r\n]{0,170})([^\r\n]?)/u', $text, $line);
         $summary = $line[2] === '' ? $line[1] : "$line[1]...";
         $note = "waiting for $this->store: $summary\ngive-back $this->count at $this->time";
-        $note .= $this->forReads ? ' for reads' : '';
 
         $earlier = self::earlierError($job);
         return $earlier === null ? $note : Reason::of($earlier, reserve: strlen($note) + 1) . "\n$note";

@@ -7,7 +7,6 @@ namespace Qserver\Internal\Outage;
 use Closure;
 use Qserver\Consumer;
 use Qserver\Internal\Clock;
-use Qserver\Internal\Reason;
 use Qserver\Job;
 use Throwable;
 
@@ -28,33 +27,25 @@ final class Guard
     /** @var list<string> the kinds of store whose connections recover() will drop */
     public array $broken = [];
 
-    /** A job needs the store that is down to accept writes. */
+    /** The job that found the store down needs it to accept writes. */
     private bool $needsWrites = false;
-    /** The store for which jobs were last passed over, until it accepts writes. It excuses no failure. */
-    private ?Store $awaited = null;
     private int $pauseSeconds = 1;
     private float $pausedUntil = 0;
     private float $nextCheck = 0;
     private float $nextReminder = 0;
     /** When a job last succeeded, in Unix seconds. */
     private int $succeededAt = 0;
-    /** @var array<string, int> when an outage of each kind of store was last seen to end, in Unix seconds */
-    private array $recoveredAt = [];
-    /** The store that was down when the latest job started. */
-    private ?Store $downAtStart = null;
-    /** @var array<string, float> until when each kind of error is known to occur with healthy stores */
-    private array $ordinary = [];
+    /** @var array<string, true> the kinds of store whose outage was seen to end after the latest job started */
+    private array $recovered = [];
     /** @var array<int, Consumer> those that the server shows as waiting */
     private array $waiting = [];
 
     /**
-     * @param Closure(?string=): array<Store> $stores returns the same object for a store each time. Given a kind, it
-     *     includes those of that kind which the application has not used yet
-     * @param Closure(string, bool): mixed $disconnect drops the connections to a kind of store. With true, a job may
-     *     still be running
+     * @param array<Store> $stores
+     * @param Closure(string): mixed $disconnect drops the application's connections to a kind of store
      */
     public function __construct(
-        private readonly Closure $stores,
+        private readonly array $stores,
         private readonly Closure $disconnect,
         private readonly Closure $stopping,
         private readonly Closure $log,
@@ -68,33 +59,16 @@ final class Guard
      */
     public function excuse(Job $job, ?Throwable $error, int $inherited = 0): ?GiveBack
     {
-        // An outage that has just ended may still have hit the job, or have broken its connection.
-        $recent = [$this->down?->kind, GiveBack::last($job)?->store];
-        $lost = array_intersect(Store::kindsIn($error, Store::LOST_CONNECTION), $recent);
-        $kind = $this->findOutage($error) ? $this->down->kind : $this->downAtStart?->kind ?? array_shift($lost);
-        if ($kind === null) {
+        $blame = Blame::of($error);
+        if ($blame === null) {
             return null;
         }
 
-        // If two stores are down, the job must wait for the one on which it has failed.
-        $stores = ($this->stores)();
-        $blamed = Store::kindsIn($error);
-        if ($this->down !== null && !in_array($kind, $blamed, true)) {
-            foreach ($stores as $store) {
-                $needsWrites = in_array($store->kind, Store::kindsIn($error, Store::REFUSED_WRITE), true);
-                $isBlamed = $store->kind !== $kind && in_array($store->kind, $blamed, true);
-                if ($isBlamed && $this->probe($store, Store::CHECK_SECONDS)->isDown($needsWrites)) {
-                    $kind = $store->kind;
-                }
-            }
-        }
-
-        $wasWritable = static fn (Store $store): bool => $store->kind === $kind && $store->wasWritable;
-        $expectsWrites = array_filter($stores, $wasWritable) !== []
-            || ($this->down?->kind === $kind && $this->needsWrites)
-            || in_array($kind, Store::kindsIn($error, Store::REFUSED_WRITE), true);
-        $reason = Reason::of($error ?? 'the job has failed without an exception');
-        return GiveBack::next($job, $inherited, $kind, $reason, $expectsWrites);
+        // An outage that has ended may still have hit the job, or have broken its connection.
+        $isExcused = $this->findOutage($blame)
+            || isset($this->recovered[$blame->store])
+            || ($blame->breaksConnection() && GiveBack::last($job)?->store === $blame->store);
+        return $isExcused ? GiveBack::next($job, $inherited, $blame->store, $blame->summary) : null;
     }
 
     /** Requeues a job that is still waiting for its store, and reports whether it did. Otherwise the job may start. */
@@ -103,7 +77,7 @@ final class Guard
         $last = GiveBack::last($job);
         if ($last?->holdsBack($this->succeededAt)) {
             $consumer->cancelTimeout($job);
-            $store = $this->findOutageOf($last);
+            $store = $this->findDown($last->store, preg_match(GiveBack::READ_ONLY, $last->error) === 1, false);
             if ($store !== null) {
                 $secondsLeft = (int) ($store->checkedAt + self::READY_WITHIN - Clock::now());
                 $consumer->requeue($job, min($last->delay, $secondsLeft));
@@ -121,21 +95,22 @@ final class Guard
             }
         }
 
-        $this->downAtStart = $this->down?->isFresh() ? $this->down : null;
+        $this->recovered = [];
         return false;
     }
 
-    /** Reports whether a job has failed during an outage, and then pauses the worker. */
-    public function findOutage(?Throwable $error): bool
+    /** Reports whether the blamed store is down, and then pauses the worker. */
+    public function findOutage(Blame $blame): bool
     {
-        $this->broken = array_unique([...$this->broken, ...Store::kindsIn($error, Store::LOST_CONNECTION)]);
-        if ($this->down?->isFresh() === false) {
-            $this->recheck(Store::CHECK_SECONDS);
+        if ($blame->breaksConnection()) {
+            $this->broken[] = $blame->store;
         }
 
-        $this->down ??= $this->check($error);
-        $this->pause();
-        return $this->down !== null;
+        $isDown = $this->findDown($blame->store, $blame->reason === Blame::REFUSED_WRITE, true) !== null;
+        if ($isDown) {
+            $this->pause();
+        }
+        return $isDown;
     }
 
     public function noteSuccess(): void
@@ -143,9 +118,6 @@ final class Guard
         $this->succeededAt = time();
         $this->pauseSeconds = 1;
         $this->withdrawHints();
-        if ($this->down?->wasWritable === false) { // it may never work, and must not excuse unrelated failures
-            $this->down = null;
-        }
     }
 
     public function isPaused(): bool
@@ -180,127 +152,46 @@ final class Guard
     public function recover(): void
     {
         if ($this->down !== null && Clock::now() >= $this->nextCheck) {
-            $this->recheck(min(Store::CHECK_SECONDS, max(2, $this->pausedUntil - Clock::now())), $this->stopping);
+            $seconds = min(Store::CHECK_SECONDS, max(2, $this->pausedUntil - Clock::now()));
+            $this->check($this->down, $seconds, $this->stopping);
         }
         $this->dropBrokenConnections();
-
-        // One check of each new store tells whether it exists, and whether it is read-only by design.
-        foreach (($this->stores)() as $store) {
-            $isNew = $store->health === null && ($store->isOpen)() !== false;
-            if ($isNew && !$store->check(Store::CHECK_SECONDS, $this->stopping)) {
-                $store->standsUntil = 0; // only probe() can tell an outage from a connection limit
-            }
-        }
     }
 
-    /** Returns a store that is down. A healthy result stands for a second, but only for familiar kinds of error. */
-    private function check(?Throwable $error): ?Store
+    /** Returns a store of this kind that is down. A recent result stands, unless a job's failure contradicts it. */
+    private function findDown(string $kind, bool $needsWrites, bool $hasFailed): ?Store
     {
-        $root = $error;
-        while ($root?->getPrevious() !== null) {
-            $root = $root->getPrevious();
-        }
-        $errorKind = get_debug_type($root) . ' ' . $root?->getCode();
-        if (Clock::now() < min($this->nextCheck, $this->ordinary[$errorKind] ?? 0)) {
-            return null;
-        }
-
-        foreach (($this->stores)() as $store) {
-            $isInUse = $store->isInUse() || in_array($store->kind, Store::kindsIn($error));
-            $this->needsWrites = in_array($store->kind, Store::kindsIn($error, Store::REFUSED_WRITE));
-            if ($isInUse && $this->probe($store, Store::CHECK_SECONDS)->isDown($this->needsWrites)) {
-                $this->ordinary = [];
-                return $store;
+        foreach (array_filter($this->stores, static fn (Store $store): bool => $store->kind === $kind) as $store) {
+            if (Clock::now() >= $store->standsUntil || ($hasFailed && !$store->isDown($needsWrites))) {
+                $this->check($store, Store::CHECK_SECONDS, $hasFailed ? null : $this->stopping);
             }
-        }
-
-        $this->ordinary = array_filter($this->ordinary, static fn (float $until): bool => $until > Clock::now());
-        $this->ordinary[$errorKind] = Clock::now() + self::MINUTE;
-        $this->nextCheck = Clock::now() + 1;
-        return null;
-    }
-
-    /** Returns the store that a job waits for, if it is down. Unlike findOutage(), it begins no pause. */
-    private function findOutageOf(GiveBack $giveBack): ?Store
-    {
-        if ($this->down?->kind === $giveBack->store && Clock::now() >= $this->down->standsUntil) {
-            $this->recheck(Store::CHECK_SECONDS, $this->stopping);
-        }
-
-        // Only a process that has seen this outage end can tell that a Redis is unused, or read-only by design.
-        $hasSeenEnd = $giveBack->store === Store::REDIS && ($this->recoveredAt[Store::REDIS] ?? 0) >= $giveBack->time;
-        foreach (($this->stores)($giveBack->store) as $store) {
-            if ($store->kind !== $giveBack->store || ($hasSeenEnd && !$store->wasReachable)) {
-                continue;
-            }
-
-            if (Clock::now() >= $store->standsUntil) {
-                $this->probe($store, Store::CHECK_SECONDS, $this->stopping);
-            }
-
-            // Other jobs are affected only if their own check would say the same, whatever this note expects.
-            if ($this->down === null && $store->isDown(needsWrites: false) && $store->isInUse()) {
-                $this->down = $store;
-                $this->needsWrites = false;
-                $this->ordinary = [];
-                $this->nextCheck = Clock::now() + self::MINUTE;
-            }
-
-            if ($store === $this->down || $store->isDown(needsWrites: !$giveBack->forReads && !$hasSeenEnd)) {
-                return $this->awaited = $store;
-            }
-            if ($store === $this->awaited && !$store->isDown(needsWrites: true)) {
-                $this->noteRecovery($store);
-                return $this->findOutageOf($giveBack); // now as a process that has seen the end
+            if ($store->isDown($needsWrites)) {
+                $this->needsWrites = $needsWrites;
+                return $this->down = $store;
             }
         }
         return null;
     }
 
-    /** Checks the store that is down, and ends the outage if it works. */
-    private function recheck(float $seconds, ?Closure $cancelled = null): void
+    /** Checks a store, and ends its outage if it works again. */
+    private function check(Store $store, float $seconds, ?Closure $cancelled): void
     {
-        if (!$this->probe($this->down, $seconds, $cancelled)->isDown($this->needsWrites)) {
-            $this->noteRecovery($this->down);
+        $store->check($seconds, $cancelled);
+        if ($store === $this->down && !$store->isDown($this->needsWrites)) {
+            ($this->log)("$store->name accepts writes again");
+            $this->withdrawHints();
+            $this->broken[] = $store->kind;
+            $this->recovered[$store->kind] = true;
             $this->down = null;
-            $this->pausedUntil = 0;
+            $this->pausedUntil = $this->nextReminder = 0;
         }
         $this->nextCheck = Clock::now() + ($this->isPaused() ? 1 : self::MINUTE);
-    }
-
-    private function noteRecovery(Store $store): void
-    {
-        ($this->log)("$store->name accepts writes again");
-        $this->withdrawHints();
-        $this->broken[] = $store->kind;
-        $this->recoveredAt[$store->kind] = time();
-        $this->nextReminder = 0;
-        if ($store === $this->awaited) {
-            $this->awaited = null;
-        }
-    }
-
-    /** Updates the store's health, and returns the store. */
-    private function probe(Store $store, float $seconds, ?Closure $cancelled = null): Store
-    {
-        $isReachable = $store->check($seconds, $cancelled);
-
-        // The workers may hold all connections that are allowed. After a refused login, jobs still need theirs.
-        $mayBeFull = $store->kind === Store::DATABASE
-            ? !$isReachable && !preg_match(Store::REFUSED_LOGIN, $store->health)
-            : str_contains($store->health, 'max number of clients');
-        if ($mayBeFull && ($store->isOpen)()) {
-            ($this->disconnect)($store->kind, true);
-            usleep(100_000); // the store takes a moment to notice
-            $store->check($seconds, $cancelled);
-        }
-        return $store;
     }
 
     private function dropBrokenConnections(): void
     {
         foreach (array_unique(array_splice($this->broken, 0)) as $kind) {
-            ($this->disconnect)($kind, false);
+            ($this->disconnect)($kind);
         }
     }
 

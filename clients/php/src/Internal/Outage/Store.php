@@ -13,7 +13,7 @@ use Qserver\Internal\Process;
 use Throwable;
 
 /**
- * A database or Redis of the application, and what the worker has learned about it.
+ * A database or Redis of the application, and the result of its latest check.
  *
  * @internal
  */
@@ -24,17 +24,6 @@ final class Store
     public const CHECK_SECONDS = 5;
     public const NO_ANSWER = 'no answer in time';
 
-    public const REFUSED_LOGIN = '/authentication failed|to log in|Access denied|Login failed|NOAUTH|WRONGPASS/';
-    public const REFUSED_WRITE = '/SQLSTATE\[25006\]|read.only(=\w+)? (transaction|option|mode)|\bREADONLY\b/';
-    /** The job's connection may stay broken, or attached to a former primary, even though the store works again. */
-    public const LOST_CONNECTION = '/SQLSTATE\[(08|57P|25006)|read.only(=\w+)? (option|mode)|\b(READONLY|NOAUTH)\b'
-        . '|(gone|went) away|Connection (lost|refused)|(Lost|closed the|terminating|no|read error on) connection'
-        . '|SSL (SYSCALL|connection)|Error while (reading|writing)|Stream is already at the end/';
-
-    private const CLIENTS = [
-        self::DATABASE => '/^(PDOException|Doctrine\\\\DBAL\\\\)/',
-        self::REDIS => '/^(Redis|Predis\\\\|Relay\\\\|Symfony\\\\Component\\\\Lock\\\\)/',
-    ];
     private const POSTGRESQL = "SELECT CASE
         WHEN current_setting('transaction_read_only') = 'off' THEN 'writable'
         WHEN setting = 'on' AND source IN ('user', 'database user', 'client') THEN 'unknown'
@@ -47,33 +36,26 @@ final class Store
 
     /** The result of the latest check: writable, read-only, unknown, or why the store is unavailable. */
     public ?string $health = null;
-    public bool $wasReachable = false;
-    public bool $wasWritable = false;
-    /** When the latest conclusive check began, and until when jobs are passed over or started on its result. */
+    /** When the latest conclusive check began, and until when its result stands. */
     public float $checkedAt = 0;
     public float $standsUntil = 0;
 
-    private float $freshUntil = 0;
-
-    /** @param Closure(): ?bool $isOpen tells whether the application is connected, or null if that is unknown */
     private function __construct(
         public readonly string $kind,
         public readonly string $name,
-        public readonly Closure $isOpen,
         private readonly Closure $ask,
     ) {
     }
 
     /**
-     * @param string|Closure(): string $driver the framework's name for it, such as pdo_pgsql
-     * @param Closure(): (Closure(string): mixed) $connect returns a function that gives a query's first value. It must
-     *     hold the only reference to a new connection, which then closes in a way that MySQL does not count as aborted
+     * @param Closure(): array{string, Closure(string): mixed} $connect returns the driver's name, such as pdo_pgsql,
+     *     and a function that gives a query's first value. That must hold the only reference to a new connection, which
+     *     then closes in a way that MySQL does not count as aborted
      */
-    public static function database(string|Closure $driver, Closure $isOpen, Closure $connect): self
+    public static function database(Closure $connect): self
     {
-        return new self(self::DATABASE, 'the database', $isOpen, static function () use ($driver, $connect): string {
-            $query = $connect();
-            $driver = is_string($driver) ? $driver : $driver();
+        return new self(self::DATABASE, 'the database', static function () use ($connect): string {
+            [$driver, $query] = $connect();
             return match (true) {
                 str_contains($driver, 'pgsql') => $query(self::POSTGRESQL),
                 str_contains($driver, 'mysql'), $driver === 'mariadb'
@@ -84,10 +66,10 @@ final class Store
     }
 
     /** @param Closure(): object $connect returns a new client of phpredis, Relay or Predis */
-    public static function redis(Closure $isOpen, Closure $connect): self
+    public static function redis(Closure $connect): self
     {
         // SET with XX writes nothing, because the key does not exist. Redis still refuses it like any other write.
-        return new self(self::REDIS, 'Redis', $isOpen, static function () use ($connect): string {
+        return new self(self::REDIS, 'Redis', static function () use ($connect): string {
             $client = $connect();
             if (is_a($client, 'Predis\ClientInterface')) {
                 $reply = $client->set('qserver-probe', '1', 'XX');
@@ -104,35 +86,24 @@ final class Store
         });
     }
 
-    /** @return list<string> the kinds of store whose clients threw the error or a cause, with such a message */
-    public static function kindsIn(?Throwable $error, string $message = '//'): array
-    {
-        $kinds = [];
-        for ($cause = $error; $cause !== null; $cause = $cause->getPrevious()) {
-            foreach (self::CLIENTS as $kind => $classes) {
-                if (preg_match($classes, $cause::class) && preg_match($message, $cause->getMessage())) {
-                    $kinds[] = $kind;
-                }
-            }
-        }
-        return $kinds;
+    /**
+     * Returns the settings for a check. It follows a new password, but no other change, which may point at a tenant.
+     *
+     * @param array<string, mixed> $configured
+     * @param array<string, mixed> $current
+     * @return array<string, mixed>
+     */
+    public static function settings(
+        #[\SensitiveParameter] array $configured,
+        #[\SensitiveParameter] array $current,
+    ): array {
+        return ['password' => ''] + $current === ['password' => ''] + $configured ? $current : $configured;
     }
 
-    /** Judges the latest check. A store may be read-only by design, unless it was writable or a job needs writes. */
+    /** Judges the latest check. */
     public function isDown(bool $needsWrites): bool
     {
-        return $this->health === 'read-only' ? $needsWrites || $this->wasWritable : !$this->isReachable();
-    }
-
-    public function isInUse(): bool
-    {
-        return $this->wasReachable || ($this->isOpen)();
-    }
-
-    /** Reports whether the latest check is recent enough to judge a failure. */
-    public function isFresh(): bool
-    {
-        return Clock::now() < $this->freshUntil;
+        return $this->health === 'read-only' ? $needsWrites : !in_array($this->health, ['writable', 'unknown'], true);
     }
 
     /** Asks the store in this process, and returns its health. It blocks if the store hangs. */
@@ -150,11 +121,11 @@ final class Store
     }
 
     /**
-     * Asks the store from a child process, and reports whether it is reachable. PHP cannot interrupt a database's
-     * client, so a frozen store would otherwise block the worker and its signal handlers. Where PHP cannot fork, only
-     * the client's own timeouts apply. If $cancelled returns true, the check ends as if it had timed out.
+     * Updates the store's health from a child process. PHP cannot interrupt a database's client, so a frozen store
+     * would otherwise block the worker and its signal handlers. Where PHP cannot fork, only the client's own timeouts
+     * apply. If $cancelled returns true, the check ends as if it had timed out.
      */
-    public function check(float $seconds, ?Closure $cancelled): bool
+    public function check(float $seconds, ?Closure $cancelled): void
     {
         $start = Clock::now();
         try {
@@ -178,20 +149,10 @@ final class Store
         // A slow check stands for longer, so that the checks before jobs take only a fifth of the worker's time.
         $end = Clock::now();
         $took = min($end - $start, self::CHECK_SECONDS);
-        $this->freshUntil = $end + max(2, min($took, 4));
         if ($this->health !== self::NO_ANSWER || $seconds >= self::CHECK_SECONDS) { // or the store may just be slow
             $this->checkedAt = $end - $took;
             $this->standsUntil = $end + max(2, 4 * $took);
         }
-
-        $this->wasReachable = $this->wasReachable || $this->isReachable();
-        $this->wasWritable = $this->wasWritable || $this->health === 'writable';
-        return $this->isReachable();
-    }
-
-    private function isReachable(): bool
-    {
-        return in_array($this->health, ['writable', 'read-only', 'unknown'], true);
     }
 
     /**
