@@ -171,12 +171,6 @@ final class ObservedHandler extends CallQueuedHandler
             : $this->followUp->recordSuccess($command->batch());
     }
 
-    /** A model may be missing only because a replica has taken the place of its database. */
-    protected function handleModelNotFound(Job $job, mixed $e): mixed
-    {
-        return $job instanceof QserverJob && $job->isExcusedFor($e) ? null : parent::handleModelNotFound($job, $e);
-    }
-
     /** Returns a fresh command, as Laravel's callbacks expect, or the running one if its model has been deleted. */
     private function restore(string $serialized): object
     {

@@ -20,9 +20,9 @@ use Qserver\Exception\QserverException;
 use Qserver\Internal\Clock;
 use Qserver\Internal\LeaseKeeper;
 use Qserver\Internal\LeaseWatch;
+use Qserver\Internal\Outage\Blame;
 use Qserver\Internal\Outage\GiveBack;
 use Qserver\Internal\Outage\Guard;
-use Qserver\Internal\Outage\Store;
 use Qserver\Job as Delivery;
 use Qserver\Signals;
 use ReflectionProperty;
@@ -52,7 +52,7 @@ final class QserverJob extends Job implements JobContract
     /** Null unless a worker has popped the job, and the connection waits for stores. */
     private ?Guard $guard = null;
     /** The failure for which the stores were last checked, which passes through several methods. */
-    private Throwable|false|null $checkedFailure = false;
+    private ?Throwable $checkedFailure = null;
     /** The job has failed while a store was down. It counts as released, and returns to its queue once it has ended. */
     private bool $excused = false;
     /** The note and the delay with which an excused job returns. */
@@ -111,7 +111,7 @@ final class QserverJob extends Job implements JobContract
     public function maxExceptions(): mixed
     {
         $hasTimedOut = $this->running && !$this->settled && Clock::now() >= $this->timesOutAt;
-        $isExcused = $hasTimedOut ? $this->isExcusedFor(null) : $this->excused;
+        $isExcused = $hasTimedOut ? $this->isExcusedFor(TimeoutExceededException::forJob($this)) : $this->excused;
         return $isExcused ? null : parent::maxExceptions();
     }
 
@@ -227,8 +227,7 @@ final class QserverJob extends Job implements JobContract
             return;
         }
 
-        $isExcused = $this->isExcusedFor($e instanceof Throwable ? $e : null);
-        if ($isExcused) {
+        if ($this->isExcusedFor($e instanceof Throwable ? $e : null)) {
             $e instanceof TimeoutExceededException ? $this->giveBack() : $this->sitOutOutage();
             return;
         }
@@ -245,7 +244,9 @@ final class QserverJob extends Job implements JobContract
             parent::fail($e);
         } catch (Throwable $error) {
             $stored = $stored && $error === $this->hookError; // otherwise a JobFailed listener threw
-            throw $error;
+            throw $this->guard === null || Blame::of($error) === null // as in fire(), the worker must not exit
+                ? $error
+                : new QserverException("{$this->resolveName()} has failed, and then a store was down", 0, $error);
         } finally {
             $reason = $e ?? 'ManuallyFailed: the job called fail()';
             $this->settle(fn (): bool => $stored
@@ -312,7 +313,7 @@ final class QserverJob extends Job implements JobContract
     public function finishDespite(Throwable $error): void
     {
         rescue(static fn () => report($error), report: false);
-        $this->withoutTimeout(fn (): ?bool => $this->guard?->findOutage($error));
+        $this->failing or $this->blamesStore($error);
     }
 
     /**
@@ -353,27 +354,6 @@ final class QserverJob extends Job implements JobContract
     }
 
     /**
-     * Checks the stores after a failure, and reports whether the job will be given back without using an attempt.
-     *
-     * @internal
-     */
-    public function isExcusedFor(?Throwable $error): bool
-    {
-        if ($this->guard === null || $this->excused || $error === $this->checkedFailure) {
-            return $this->excused;
-        }
-
-        $this->checkedFailure = $error;
-        $this->giveBack = $this->withoutTimeout(
-            fn (): ?GiveBack => $this->guard->excuse($this->delivery, $error),
-        );
-        if ($this->giveBack !== null && !$this->settled && !$this->isDeleted()) {
-            $this->excused = $this->released = true;
-        }
-        return $this->excused;
-    }
-
-    /**
      * Acks a job whose handler has returned, and enqueues its follow-up, if an outage has caused the error. After
      * false, the error is the job's like any other.
      *
@@ -390,9 +370,7 @@ final class QserverJob extends Job implements JobContract
             return false;
         }
 
-        $isDown = $this->withoutTimeout(fn (): bool => $this->guard->findOutage($error));
-        if (!$isDown && !$isFollowUp && Store::kindsIn($error, Store::LOST_CONNECTION) === []) {
-            $this->checkedFailure = $error;
+        if (!$this->blamesStore($error) && !$isFollowUp) {
             return false;
         }
 
@@ -422,12 +400,13 @@ final class QserverJob extends Job implements JobContract
     public function abandonAfterTimeout(): void
     {
         $this->running = false; // the handler never resumes
-        if ($this->endIfCanceled(TimeoutExceededException::forJob($this))) {
+        $timeout = TimeoutExceededException::forJob($this);
+        if ($this->endIfCanceled($timeout)) {
             $this->replyIfCanceled();
             return;
         }
 
-        if (!$this->settled && $this->isExcusedFor(null)) {
+        if (!$this->settled && $this->isExcusedFor($timeout)) {
             $this->giveBack();
         }
 
@@ -575,8 +554,7 @@ final class QserverJob extends Job implements JobContract
             try {
                 $step();
             } catch (Throwable $error) {
-                $isOutage = $this->guard?->findOutage($error) || Store::kindsIn($error, Store::LOST_CONNECTION) !== [];
-                $isOutage ? $this->enqueueFollowUp($followUp) : throw $error;
+                $this->blamesStore($error) ? $this->enqueueFollowUp($followUp) : throw $error;
             }
         });
     }
@@ -584,6 +562,32 @@ final class QserverJob extends Job implements JobContract
     private function enqueueFollowUp(FollowUp|CanceledFollowUp $followUp): void
     {
         $this->connection->enqueueFollowUp($followUp, $this->queue, $this->lockKey());
+    }
+
+    /** Reports whether a failed job will be given back. After a failure of its own, no later error counts. */
+    private function isExcusedFor(?Throwable $error): bool
+    {
+        $error = $this->handlerError ?? $error;
+        if ($this->guard === null || $this->excused || $this->failing || $error === $this->checkedFailure) {
+            return $this->excused;
+        }
+
+        $this->checkedFailure = $error;
+        $this->giveBack = $this->withoutTimeout(fn (): ?GiveBack => $this->guard->excuse($this->delivery, $error));
+        if ($this->giveBack !== null && !$this->settled && !$this->isDeleted()) {
+            $this->excused = $this->released = true;
+        }
+        return $this->excused;
+    }
+
+    /** Reports whether a step after the handler has failed on a store, and pauses the worker if that is down. */
+    private function blamesStore(Throwable $error): bool
+    {
+        $blame = Blame::of($error);
+        if ($blame !== null) {
+            $this->withoutTimeout(fn (): ?bool => $this->guard?->findOutage($blame));
+        }
+        return $blame !== null;
     }
 
     private function giveBack(): void
@@ -669,8 +673,7 @@ final class QserverJob extends Job implements JobContract
         }
 
         // An outage may have ended before the check. A middleware must not discard the job for that.
-        $wasInterrupted = Store::kindsIn($this->handlerError, Store::LOST_CONNECTION) !== [];
-        return $wasInterrupted && $this->guard !== null
+        return $this->guard !== null && Blame::of($this->handlerError)?->breaksConnection()
             ? $this->consumer->bury($this->delivery, $this->handlerError)
             : $this->consumer->ackFailed($this->delivery, $this->handlerError);
     }
