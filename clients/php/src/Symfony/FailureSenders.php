@@ -44,8 +44,8 @@ final class FailureSenders implements ContainerInterface
 
                 try {
                     $sent = $this->senders->get($this->id)->send($envelope); // even creating it may connect
-                } catch (Throwable $error) { // the failure transport may be the first to need the database
-                    return $this->outages->giveBack($envelope, $error) ? $envelope : throw $error;
+                } catch (Throwable $error) {
+                    return $this->outages->buryDespite($delivery, $error) ? $envelope : throw $error;
                 }
 
                 if ($delivery !== null) {
