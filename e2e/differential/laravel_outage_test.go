@@ -120,56 +120,60 @@ func TestLaravelChainInABatchDuringAnOutage(t *testing.T) {
 	}
 }
 
-// The outage ends after the pause, so the worker does not see that. Ten seconds later, a job fails for its own reason.
-func TestLaravelChecksAgainAfterAnOutage(t *testing.T) {
+// PostgreSQL holds failed_jobs. The declined payments need no database, unlike the jobs between them.
+func TestLaravelOwnFailureDuringAnOutage(t *testing.T) {
 	t.Parallel()
-	o := newOutage(t, qserver, redisStore)
-	laravelRun(o.run, `$write = 'app("redis")->set("key", 1);';
-		dispatch(new Job('write', $write));
-		dispatch(new Job('write', 'app("redis")->config("SET", "min-replicas-to-write", "1");' . $write));
-		dispatch(new Job('repair', 'app("redis")->config("SET", "min-replicas-to-write", "0");
-			Qserver\Internal\Outage\usleep(10_000_000);'));
-		dispatch(new Job('bug', 'throw new LogicException;'));`)
+	o := newOutage(t, qserver, postgresStore)
+	o.env = append(o.env, "BOOT="+laravelFakeClock, "BLOCK_FOR=0")
+	laravelRun(o.run, `$query = fn () => new Job('query', 'DB::select("SELECT 1"); note("done");', tries: 1);
+		$throw = 'throw new RuntimeException("Connection refused");';
+		Queue::bulk([
+			new Job('thrown', $throw, tries: 1),
+			$query(),
+			new Job('ended', '$this->fail();', tries: 3),
+			$query(),
+			new Job('unlocked', 'try { ' . $throw . ' } finally { DB::select("SELECT 1"); }', tries: 1),
+		]);`)
 
-	o.awaitExit(laravelWork(o.run, "--max-jobs=4", "BOOT="+laravelFakeClock))
-	laravelWantEvents(o, "after 4 jobs", "bug 1", "bug failed: LogicException", "repair 1", "write 1 x2")
+	o.postgres.Stop(syscall.SIGINT)
+	o.awaitExit(laravelWork(o.run, "--max-jobs=5"))
+	if state := o.server.State(t, "default"); state.Dead != 3 || state.Ready+state.Delayed != 2 {
+		t.Fatalf("got %+v, want 3 dead letters and 2 waiting jobs", state)
+	}
+
+	o.postgres.Start()
+	o.skipDelays("default")
+	o.awaitExit(laravelWork(o.run, "--stop-when-empty"))
+	laravelWantEvents(o, "after the outage", "done x2", "ended 1", "ended failed: no reason", "query 1 x4",
+		"thrown 1", "thrown failed: RuntimeException", "unlocked 1", "unlocked failed: QueryException")
 }
 
 // Which database the check asks, and with which login, after a job has changed the configuration.
 func TestLaravelChecksTheConfiguredDatabase(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, qserver, postgresStore)
-	o.postgres.Do("postgres", "CREATE USER revoked NOLOGIN; CREATE DATABASE shop OWNER app")
-	laravelRun(o.run, `$base = config('database.connections.pgsql');
-		$check = function (string $name, array $boot, array $later, string $connection = 'pgsql') use ($base) {
-			config(['database.connections.pgsql' => $boot + $base]);
-			DB::purge('pgsql');
+	o.postgres.Do("postgres", "CREATE USER revoked NOLOGIN")
+	phpChangePassword(o)
+	laravelRun(o.run, `$base = ['password' => 'new'] + config('database.connections.pgsql');
+		$check = function (string $name, array $boot, array $later) use ($base) {
+			config(['database.connections.pgsql' => array_replace($base, $boot)]);
 			$stores = new Qserver\Laravel\ApplicationStores(app());
 
-			config(["database.connections.$connection" => $later + $boot + $base]);
-			rescue(fn () => DB::connection($connection)->select('SELECT 1'), report: false);
-			DB::purge($connection);
-			$health = ($stores->all()['database pgsql'] ?? null)?->ask() ?? 'unused';
+			config(['database.connections.pgsql' => array_replace($base, $boot, $later)]);
+			$health = $stores->all['database pgsql']->ask();
 			note("$name: " . (str_contains($health, 'SQLSTATE') ? 'down' : $health));
 		};
-		$stopped = ['port' => 1];
+		$url = fn (string $password) => ['url' => "pgsql://app:$password@localhost/app?host=$base[host]"];
 
-		$check('renewed login', ['username' => 'revoked'], ['username' => 'app']);
-		$check('renewed URL', ['url' => 'pgsql://revoked@localhost/app?host=' . $base['host']],
-			['url' => 'pgsql://app@localhost/app?host=' . $base['host']]);
-		$check('renewed writer', ['read' => [], 'write' => [['username' => 'revoked']]],
-			['write' => [['username' => 'app']]]);
-		$check('revoked login', ['username' => 'revoked'], []);
+		$check('old password', ['password' => 'old'], []);
+		$check('renewed password', ['password' => 'old'], ['password' => 'new']);
+		$check('renewed URL', $url('old'), $url('new'));
 		$check('disabled tenant', [], ['username' => 'revoked']);
-		$check('tenant elsewhere', [], $stopped);
-		$check('tenant on the stopped server', $stopped, ['database' => 'shop']);
-		$check('its own connection', $stopped, ['database' => 'shop'], 'tenant');
-		$check('connection elsewhere', $stopped, ['port' => 5432], 'tenant');
-		$check('placeholder', ['database' => 'none'], ['database' => 'shop'], 'tenant');`)
+		$check('tenant elsewhere', [], ['port' => 1]);
+		$check('SQLite', ['driver' => 'sqlite'], []);`)
 
-	want := []string{"renewed login: writable", "renewed URL: writable", "renewed writer: writable", "revoked login: down",
-		"disabled tenant: writable", "tenant elsewhere: writable", "tenant on the stopped server: down",
-		"its own connection: down", "connection elsewhere: unused", "placeholder: writable"}
+	want := []string{"old password: down", "renewed password: writable", "renewed URL: writable",
+		"disabled tenant: writable", "tenant elsewhere: writable", "SQLite: unknown"}
 	if got := o.events(); !slices.Equal(got, want) {
 		t.Errorf("got:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}

@@ -70,11 +70,8 @@ func (f phpFramework) sharedAlarms() []falseAlarm {
 	dropped := f.alarm("dropped tenant", "CREATE DATABASE other OWNER app",
 		`$tenant = "dropped"; `+f.tenant+f.query, `$tenant = "other"; `+f.tenant+f.query)
 
-	full := f.alarm("all connections held", "ALTER ROLE app CONNECTION LIMIT 1", f.query+phpBug, f.query)
-
 	// Doctrine and Laravel keep a connection open between jobs, so it outlasts the password.
 	password := f.alarm("new password", "", f.query+`note("connected"); gate("changed"); `+phpBug, f.query)
-	password.foolsCheck = true
 	enqueue := password.produce
 	password.produce = func(o *outage) {
 		enqueue(o)
@@ -85,7 +82,8 @@ func (f phpFramework) sharedAlarms() []falseAlarm {
 	}
 
 	// MySQL blocks a host after too many such sessions.
-	closed := f.alarm("checks close their connections", "", f.query+phpBug, f.query)
+	closed := f.alarm("checks close their connections", "",
+		strings.Replace(f.query, "1", "pg_cancel_backend(pg_backend_pid()), pg_sleep(60)", 1), f.query)
 	closed.verify = func(o *outage) {
 		o.until("the end of the checks' sessions", func() bool {
 			return o.sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'") == "1"
@@ -94,7 +92,7 @@ func (f phpFramework) sharedAlarms() []falseAlarm {
 			o.Errorf("PostgreSQL has counted %s abandoned sessions, want 0", n)
 		}
 	}
-	return []falseAlarm{dropped, full, password, closed}
+	return []falseAlarm{dropped, password, closed}
 }
 
 // phpChangePassword makes PostgreSQL demand a password that the application does not have.
@@ -160,10 +158,9 @@ func TestBystandersOfSymfony(t *testing.T) {
 		try { $this->database->executeStatement("CREATE TABLE t (n int)"); } finally { $this->database->close(); }`, f.query)
 
 	login := func(user string) string { return `$this->database->switchTo(["user" => "` + user + `"]); ` + f.query }
-	renewed := f.alarm("renewed login", "CREATE USER renewed; ALTER ROLE app NOLOGIN", login("renewed")+phpBug, f.query)
 	disabled := f.alarm("disabled tenant", "CREATE USER gone NOLOGIN; CREATE USER other", login("gone"), login("other"))
 
-	bystanderTable(t, append(alarms, reaped, reader, renewed, disabled)...)
+	bystanderTable(t, append(alarms, reaped, reader, disabled)...)
 }
 
 // Three jobs in an earlier queue write to a replica. From the third pause on, one of them is always ready. A single process
@@ -249,7 +246,8 @@ func TestPHPPausedWorkerExits(t *testing.T) {
 			o.sql("CREATE TABLE cache (key text PRIMARY KEY, value text, expiration int)")
 
 			f := test.framework
-			f.enqueue(o, f.query+`note("connected"); gate("down"); if (!isOpen("frozen")) { `+f.disconnect+f.query+` }`+phpBug, phpBug)
+			f.enqueue(o, f.query+`note("connected"); gate("down");
+				isOpen("frozen") and throw new PDOException("no connection to the server");`+f.disconnect+f.query, f.query)
 
 			worker := o.start(test.worker(o))
 			o.await("connected", 1)

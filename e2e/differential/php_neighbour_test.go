@@ -157,7 +157,12 @@ var symfonyNeighbourScenarios = []scenario{
 				$this->backlog();`)
 
 			worker := func() *exec.Cmd { return phpWithEnv(symfonyWorker(r, "async"), failed, "NOTE_STORED=1") }
-			phpOutage(r, n, worker, func() bool { return r.count("backlog") == 20 && r.count("first stored") == 1 })
+			phpOutage(r, n, worker, func() bool {
+				if r.backend == qserver { // the message does not run again
+					return r.count("backlog") == 20 && r.server.State(r.T, "async").Dead == 1
+				}
+				return r.count("backlog") == 20 && r.count("first stored") == 1
+			})
 		},
 		normalize: phpBacklogOnly,
 		want:      []string{"backlog x20"},

@@ -118,15 +118,6 @@ func phpAwaitWait(o *outage, worker *harness.Process, n int) {
 	o.until("a wait for the store", func() bool { return strings.Count(worker.Output(), "does not accept writes") >= n })
 }
 
-// phpStopWaitingWorker checks that a waiting worker obeys SIGTERM.
-func phpStopWaitingWorker(o *outage, worker *harness.Process) {
-	o.Helper()
-	worker.Signal(syscall.SIGTERM)
-	if status := o.awaitExit(worker); status != 0 {
-		o.Errorf("the waiting worker exited with %d, want 0", status)
-	}
-}
-
 func phpWantEvents(o *outage, want ...string) {
 	o.Helper()
 	if got := o.events(); !slices.Equal(got, want) {
@@ -144,10 +135,10 @@ func TestLaravelWaitsForStores(t *testing.T) {
 	laravelRun(o.run, `$break = '$name = $this->name; `+phpBreakRedis+`';
 		$write = 'app("redis")->set("key", 1);';
 		dispatch(new Job('bug', $write . 'throw new LogicException;'));
-		dispatch(new Job('fails', $break . '$first and $this->fail();'));
+		dispatch(new Job('fails', $break . 'try { ' . $write . ' } catch (Exception $error) { $this->fail($error); }'));
 		dispatch(new Job('discarded', $break . $write))->through([new App\DiscardOnError]);
 		dispatch(new Job('counted', $break . $write, tries: 5, maxExceptions: 1));
-		dispatch(new App\JobOfMissingModel('missing', $break . '$first and throw new Illuminate\Database\Eloquent\ModelNotFoundException;'));
+		dispatch(new App\JobWithModels('loading', $break . $write));
 		dispatch(new Job('stopped', $break . $write));
 		dispatch(new Job('next', $write));`)
 
@@ -166,7 +157,7 @@ func TestLaravelWaitsForStores(t *testing.T) {
 	laravelDrain(o.run, "")
 	phpWantEvents(o, "bug 1", "bug failed: LogicException", "fails 1", "discarded 1", "counted 1", "stopped 1",
 		"next 1", "next failed: RedisException",
-		"fails 1", "discarded 1", "counted 1", "missing 1", "stopped 1", "0 left, 2 in failed_jobs")
+		"fails 1", "discarded 1", "counted 1", "loading 1", "stopped 1", "0 left, 2 in failed_jobs")
 }
 
 // Each of these settings works for the application, so the check must neither misread nor disturb it.
@@ -183,33 +174,29 @@ func TestLaravelStoreSettings(t *testing.T) {
 		$server = ['host' => '127.0.0.1', 'port' => parse_url(getenv('TEST_REDIS'), PHP_URL_PORT)];
 
 		$use('phpredis', $server + ['database' => 99])->get('key');
-		note('refused SELECT: ' . $stores->all()['redis default']->ask());
+		note('refused SELECT: ' . $stores->all['redis default']->ask());
 
 		$use('list', [$server])->extend('list', fn () => new class extends Illuminate\Redis\Connectors\PhpRedisConnector {
 			public function connect(array $config, array $options) { return parent::connect(array_pop($config), $options); }
 		})->get('key');
-		note('list of servers: ' . $stores->all()['redis default']->ask());
+		note('list of servers: ' . $stores->all['redis default']->ask());
 
 		foreach (['plain' => false, 'persistent' => true] as $name => $persistent) {
 			$held = $use('phpredis', $server + ['persistent' => $persistent])->connection();
 			$id = $held->client()->rawCommand('client', 'id');
-			$stores->disconnect('redis', false);
+			$stores->disconnect('redis');
 			note("$name: " . ($held->client()->rawCommand('client', 'id') === $id ? 'open' : 'closed'));
 		}
 
-		DB::connection()->setPdo(new PDO('sqlite::memory:'))->beginTransaction();
-		$stores->disconnect('database', duringJob: true);
-		note('in a transaction: ' . get_debug_type(DB::getRawPdo()));
-
+		DB::connection()->setPdo(new PDO('sqlite::memory:'));
 		Event::listen(Illuminate\Database\Events\ConnectionEstablished::class, fn () => throw new PDOException);
-		$stores->disconnect('database', duringJob: false);
-		note('between jobs: ' . get_debug_type(DB::getRawPdo()));`)
+		$stores->disconnect('database');
+		note('database: ' . get_debug_type(DB::getRawPdo()));`)
 
-	phpWantEvents(o, "refused SELECT: writable", "list of servers: writable", "plain: open", "persistent: closed",
-		"in a transaction: PDO", "between jobs: Closure")
+	phpWantEvents(o, "refused SELECT: writable", "list of servers: writable", "plain: open", "persistent: closed", "database: Closure")
 }
 
-// The application also has a database that it cannot reach. Only the last worker's failure transport uses it.
+// The application also has a database that it cannot reach.
 func TestSymfonyWaitsForStores(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, qserver, redisStore)
@@ -218,8 +205,7 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 		$this->send(new Task('bug', $write . 'throw new LogicException;'), 'plain');
 		$this->send(new BatchTask('batch', '$name = "batch"; `+phpBreakRedis+`' . $write), 'plain');
 		$this->send(new BatchTask('batch', $write), 'plain');
-		$this->send(new Task('impatient', $write), 'impatient');
-		$this->send(new Event('bad', 'throw new Errors\UnrecoverableMessageHandlingException;'));`)
+		$this->send(new Task('impatient', $write), 'impatient');`)
 
 	worker := o.start(symfonyWorker(o.run, "plain --limit=3")) // it flushes the batch as it stops
 	o.awaitExit(worker)
@@ -231,16 +217,35 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 	o.finish(symfonyWorker(o.run, "impatient --limit=1"))
 	phpWantEvents(o, "bug", "bug given up after attempt 1", "batch", "batch", "batch retried after attempt 1", "batch retried after attempt 1",
 		"impatient", "impatient given up after attempt 1")
+}
 
-	worker = o.start(phpWithEnv(symfonyWorker(o.run, "async"), "DSN_failed=doctrine://default"))
-	phpAwaitWait(o, worker, 1)
-	phpStopWaitingWorker(o, worker)
-	if state := o.server.State(t, "async"); state.Ready+state.Delayed != 1 {
-		t.Errorf("got %+v after the failure transport was down, want 1 waiting message", state)
+// PostgreSQL holds the failure transport. The declined payments need no database, unlike the messages around them.
+func TestSymfonyOwnFailureDuringAnOutage(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, postgresStore)
+	o.env = append(o.env, "DSN_failed=doctrine://default")
+	symfonyRun(o.run, `$query = '`+phpSymfony.query+` note("done");';
+		$this->send(new Task('unrecoverable', 'throw new Errors\UnrecoverableMessageHandlingException;'));
+		$this->send(new Task('query', $query));
+		$this->send(new Task('unrecoverable', 'throw new Errors\UnrecoverableMessageHandlingException;'));
+		$this->send(new Task('thrown', 'throw new RuntimeException("Connection refused");'), 'plain');
+		$this->send(new Task('listener', 'throw new Errors\UnrecoverableMessageHandlingException;'), 'high');`)
+	o.postgres.Stop(syscall.SIGINT)
+
+	o.finish(symfonyWorker(o.run, "async plain --limit=4"))
+	o.awaitExit(o.start(phpWithEnv(symfonyWorker(o.run, "high --limit=1"), "LISTENER_THROWS=1")))
+	for queue, want := range map[string]int{"async": 2, "plain": 1, "high": 1} {
+		if state := o.server.State(t, queue); state.Dead != want {
+			t.Fatalf("%s: got %+v, want %d dead letters", queue, state, want)
+		}
 	}
-	if body := o.server.MustRun(t, "peek", "async", "-state", "all", "-json"); !strings.Contains(body, "Script::mail") {
-		t.Errorf("the waiting message would repeat the handler that has succeeded: %s", body)
-	}
+
+	o.postgres.Start()
+	o.skipDelays("async")
+	o.finish(symfonyWorker(o.run, "async --limit=1"))
+	laravelWantEvents(o, "after the outage", "done", "listener", "listener given up after attempt 1",
+		"query x2", "query retried after attempt 1", "thrown", "thrown given up after attempt 1",
+		"unrecoverable x2", "unrecoverable given up after attempt 1 x2")
 }
 
 // symfonyLock is PHP code that writes to the lock store.
@@ -317,7 +322,7 @@ func TestSymfonyEventWithoutACopy(t *testing.T) {
 	}
 }
 
-// Each job has a queue of its own. It is given back, and its worker then exits.
+// Each job has a queue of its own. All but the last are given back, and their workers then exit.
 func TestLaravelLimitsDuringAnOutage(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, qserver, redisStore)
@@ -326,7 +331,9 @@ func TestLaravelLimitsDuringAnOutage(t *testing.T) {
 		dispatch(new Job('once', $write, retryUntil: time() + 3600))->onQueue('once');
 		dispatch(new Job('last', $write))->onQueue('last');
 		dispatch(new Job('empty', $write))->onQueue('empty');
-		dispatch(new Job('slow', 'app("redis")->get("key"); posix_kill(getmypid(), SIGALRM); sleep(60);', timeout: 60))->onQueue('slow');`)
+		$hang = 'posix_kill(getmypid(), SIGALRM); sleep(60);';
+		dispatch(new Job('slow', 'app("redis")->get(new class { function __toString() { ' . $hang . ' } });', timeout: 60))->onQueue('slow');
+		dispatch(new Job('api', 'app("redis")->get("key"); DB::transaction(function () { ' . $hang . ' });', timeout: 60))->onQueue('api');`)
 
 	workers := map[string]*harness.Process{}
 	for queue, option := range map[string]string{"once": "--once", "last": "--max-jobs=1", "empty": "--stop-when-empty", "slow": ""} {
@@ -339,10 +346,12 @@ func TestLaravelLimitsDuringAnOutage(t *testing.T) {
 		}
 	}
 
+	o.awaitExit(laravelWork(o.run, "--queue=api")) // its timeout interrupts no store's client
+
 	// A give-back does not move retryUntil().
 	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0")
 	o.awaitExit(laravelWork(o.run, "--queue=once --max-jobs=1", `BOOT=Illuminate\Support\Carbon::setTestNow("+2 hours");`))
-	want := []string{"empty 1", "last 1", "once 1", "once failed: MaxAttemptsExceededException", "slow 1"}
+	want := []string{"api 1", "api failed: TimeoutExceededException", "empty 1", "last 1", "once 1", "once failed: MaxAttemptsExceededException", "slow 1"}
 	if got := slices.Sorted(slices.Values(o.events())); !slices.Equal(got, want) {
 		t.Errorf("got the events %q, want %q", got, want)
 	}

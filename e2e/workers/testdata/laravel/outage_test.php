@@ -33,7 +33,7 @@ $tests['store outage'] = function (): void {
     $stores = new Qserver\Laravel\ApplicationStores(app());
     app('redis')->config('SET', 'requirepass', 'renewed');
     config(['database.redis.default.password' => 'renewed']);
-    same('writable', $stores->all()['redis default']->ask());
+    same('writable', $stores->all['redis default']->ask());
 };
 
 $tests['give-backs'] = function () use ($runWorker): void {
@@ -46,7 +46,8 @@ $tests['give-backs'] = function () use ($runWorker): void {
 
     // The timeout must not count as an exception. The worker's cache outlasts it.
     $env = ['STORAGE_PATH' => dirname(getenv('TEST_LOG'))];
-    $slow = new Script('app("redis")->get("key"); sleep(100);', tries: 5, timeout: 2, maxExceptions: 2);
+    $hang = 'app("redis")->get(new class { function __toString() { sleep(100); } });';
+    $slow = new Script($hang, tries: 5, timeout: 2, maxExceptions: 2);
     Queue::pushOn('slow', $slow);
     same('killed', work('--queue=slow', $env));
     same([1, []], [Queue::size('slow'), glob("$env[STORAGE_PATH]/cache/*/*/*")]);
@@ -62,7 +63,7 @@ $tests['give-backs'] = function () use ($runWorker): void {
     };
     $runWorker('--max-jobs=1');
     same('HorizonReserved Popped Processing HorizonReleased ExceptionOccurred', $seen());
-    matches('^waiting for redis: RedisException: NOREPLICAS.*\ngive-back 1 at \d+$', implode(errors()));
+    matches('^waiting for redis: read-only: RedisException: NOREPLICAS.*\ngive-back 1 at \d+$', implode(errors()));
 
     // The job keeps its lock. Passing it over is not the worker's one job.
     releaseRetries();

@@ -15,6 +15,9 @@ final class Observer
         $attempt = RedeliveryStamp::getRetryCountFromEnvelope($event->getEnvelope()) + 1;
         $next = $event->willRetry() ? 'retried' : 'given up';
         note("{$event->getEnvelope()->getMessage()->name} $next after attempt $attempt");
+        if (getenv('LISTENER_THROWS')) { // as Messenger's own does if it cannot release a deduplication lock
+            throw new \RuntimeException('cannot release the lock');
+        }
     }
 
     /** Runs after the failure transport has accepted the message. */
