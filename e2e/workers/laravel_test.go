@@ -89,6 +89,7 @@ var laravelCases = []string{
 	"cancellation in an outage", "middleware after an outage", "transaction left open",
 	"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
 	"listing", "unknown counts", "follow-ups", "interrupted steps", "cancellation",
+	"errors around a commit", "large transaction", "notes of unique jobs",
 }
 
 // TestLaravel runs the driver's own tests. CI runs them on the newest Laravel.
@@ -108,7 +109,8 @@ func TestLaravel(t *testing.T) {
 					t.Fatal(err)
 				}
 				cmd.Env = append(cmd.Env, "QSERVER_URL="+url, "QSERVER_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP,
-					"QUEUE_FAILED_DRIVER=database-uuids", "DB_DATABASE="+database, "TEST_LOG="+filepath.Join(dir, "log"))
+					"QUEUE_FAILED_DRIVER=database-uuids", "DB_DATABASE="+database, "TEST_LOG="+filepath.Join(dir, "log"),
+					"CLOSED_ADDRESS="+harness.FreeAddress(t))
 				if slices.Contains([]string{"moving over", "store outage", "give-backs", "follow-ups", "interrupted steps", "passing over",
 					"cancellation in an outage", "middleware after an outage"}, name) {
 					redis := harness.StartRedis(t, harness.FreeAddress(t), t.TempDir())

@@ -16,6 +16,7 @@ final class Dispatch
     use HidesContent;
 
     /**
+     * @param mixed $job only its class, if nothing will need the object
      * @param string $body the payload
      * @param mixed $queue as the application has given it
      * @param string $queueName on the server
@@ -26,6 +27,7 @@ final class Dispatch
         public readonly mixed $delay,
         public readonly mixed $queue,
         public readonly string $queueName,
+        public readonly ?JobLock $lock,
     ) {
     }
 }

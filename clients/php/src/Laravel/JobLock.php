@@ -8,7 +8,10 @@ use Illuminate\Cache\Repository;
 use Illuminate\Contracts\Cache\Lock;
 use Illuminate\Contracts\Queue\ShouldBeUnique;
 use Illuminate\Events\CallQueuedListener;
+use Qserver\Exception\NotSentException;
+use Qserver\Exception\RefusedException;
 use Qserver\Internal\Host;
+use Throwable;
 
 /**
  * The lock that Laravel takes before it dispatches a unique job. It does not outlive a job that is removed from its
@@ -77,6 +80,7 @@ final class JobLock
             return $this->lock->get($callback);
         }
 
+        WaitingJobs::dropAbandoned();
         $isAcquired = $this->lock->get() || ($this->note->releaseIfOrphaned() && $this->lock->get());
         if ($isAcquired) {
             $this->unclaim();
@@ -101,10 +105,15 @@ final class JobLock
         return $this->key = self::KEY_PREFIX . bin2hex(random_bytes(12));
     }
 
-    /** Notes where the message is. Any earlier, a job that is on its way would look removed. */
-    public function sent(string $connection, string $queue): void
+    /**
+     * Notes where the message is. Any earlier, a job that is on its way would look removed. If the outcome is unknown,
+     * the next dispatch finds out whether the job was stored.
+     */
+    public function sent(string $connection, string $queue, ?Throwable $error = null): void
     {
-        $this->note->write($this->lock, (int) $this->seconds, $connection, $queue, (string) $this->key);
+        $error instanceof RefusedException || $error instanceof NotSentException
+            ? LockNote::attempt($this->lock->release(...))
+            : $this->note->write($this->lock, (int) $this->seconds, $connection, $queue, (string) $this->key);
     }
 
     /** @param array<mixed> $arguments */
@@ -113,7 +122,7 @@ final class JobLock
         return $this->lock->$method(...$arguments);
     }
 
-    /** A rollback drops the callback that holds this object. Before version 12, Laravel does not report that. */
+    /** Releases the lock of a job that was never sent, as after a rollback. */
     public function __destruct()
     {
         if ($this->claimant === Host::pid()) {

@@ -9,6 +9,8 @@ use Illuminate\Bus\UniqueLock;
 use Illuminate\Container\Container;
 use Illuminate\Contracts\Cache\Lock;
 use Illuminate\Contracts\Cache\Repository;
+use Illuminate\Support\Facades\Cache;
+use Illuminate\Support\Facades\Context;
 use ReflectionMethod;
 use Throwable;
 
@@ -32,6 +34,14 @@ final class LockNote
             $cache ??= Container::getInstance()->make(Repository::class);
             return new self($cache->getStore(), self::nameOf($job));
         });
+    }
+
+    public static function ofContext(): ?self
+    {
+        return self::attempt(static fn (): self => new self(
+            Cache::store(Context::getHidden('laravel_unique_job_cache_store'))->getStore(),
+            Context::getHidden('laravel_unique_job_key'),
+        ));
     }
 
     /** Returns the name of the job's lock. Laravel 10 has no public method for that. */

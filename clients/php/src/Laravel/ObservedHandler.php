@@ -91,7 +91,7 @@ final class ObservedHandler extends CallQueuedHandler
                 $this->ensureUniqueJobLockIsReleased($command);
             }
         } catch (ModelNotFoundException $error) { // the job may have deleted its model
-            method_exists($this, 'ensureUniqueJobLockIsReleasedViaContext') // since Laravel 11
+            method_exists(parent::class, 'ensureUniqueJobLockIsReleasedViaContext') // since Laravel 11
                 ? $this->ensureUniqueJobLockIsReleasedViaContext()
                 : report(new QserverException("a finished job's unique lock was not released", 0, $error));
         }
@@ -154,6 +154,15 @@ final class ObservedHandler extends CallQueuedHandler
         $this->releasedLock = true;
         if ($this->lockKey !== null && !$command instanceof FollowUp) {
             LockNote::of($command)?->remove($this->lockKey);
+        }
+    }
+
+    /** Laravel finds the lock of a job whose model is missing in the job's context. */
+    protected function ensureUniqueJobLockIsReleasedViaContext(): void
+    {
+        parent::ensureUniqueJobLockIsReleasedViaContext();
+        if ($this->lockKey !== null) {
+            LockNote::ofContext()?->remove($this->lockKey);
         }
     }
 

@@ -6,18 +6,19 @@ namespace Qserver\Laravel;
 
 use BackedEnum;
 use BadMethodCallException;
-use Illuminate\Bus\DebounceLock;
-use Illuminate\Bus\UniqueLock;
+use Closure;
+use Generator;
 use Illuminate\Contracts\Queue\ClearableQueue;
 use Illuminate\Contracts\Queue\Queue as QueueContract;
-use Illuminate\Database\DatabaseTransactionRecord;
-use Illuminate\Database\DatabaseTransactionsManager;
+use Illuminate\Events\Dispatcher;
 use Illuminate\Queue\Events\JobQueued;
+use Illuminate\Queue\Events\JobQueueing;
 use Illuminate\Queue\Queue;
 use InvalidArgumentException;
 use Qserver\Client;
 use Qserver\Consumer;
 use Qserver\Exception\BulkException;
+use Qserver\Exception\ConnectionException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Admin;
 use Qserver\Internal\Clock;
@@ -37,6 +38,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     private const DELAY_ATTRIBUTE = 'Illuminate\Queue\Attributes\Delay';
     private const FAILOVER_QUEUE = 'Illuminate\Queue\FailoverQueue';
     private const FAILOVER_SECONDS = 0.9;
+
+    /** The committed job that a failover connection is sending. It must not wait for another database's commit. */
+    private static mixed $committedJob = null;
 
     private ?Consumer $consumer = null;
     private ?Client $impatientClient = null;
@@ -71,41 +75,34 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
     public function later(mixed $delay, mixed $job, mixed $data = '', mixed $queue = null): ?string
     {
-        $transaction = $this->transactionOf($job);
-        $failover = $transaction === null ? null : $this->failover();
-        if ($failover !== null) { // at the commit, it must get the chance to try its other connections
-            [$lock, $copy] = [JobLock::claim($job), is_object($job) ? clone $job : $job];
-            $this->releaseLocksOnRollback($job);
-            $send = static function () use ($failover, $lock, $delay, $copy, $data, $queue): void {
-                $lock?->unclaim();
-                $delay === null ? $failover->push($copy, $data, $queue) : $failover->later($delay, $copy, $data, $queue);
-            };
-            AfterCommit::add($this->container, $transaction, $send);
-            return null;
-        }
-
         $name = $this->getQueue($queue);
-        $payload = $this->payloadOf($job, $name, $data, $delay);
-        $lock = JobLock::claim($job);
-        if ($transaction === null) {
+        $waiting = $this->transactionOf($job);
+        if ($waiting === null) {
+            $payload = $this->payloadOf($job, $name, $data, $delay);
+            $lock = JobLock::claim($job);
             return $this->enqueueUsing($job, $payload, $queue, $delay, fn (string $payload): ?string => $lock === null
                 ? $this->enqueue($payload, $name, $delay)
                 : $this->enqueueHolder($lock, $payload, $name, $delay));
         }
 
-        $dispatch = new Dispatch($job, $payload, $delay, $queue, $name);
-        $this->releaseLocksOnRollback($job, $lock);
-        if ($lock === null) {
-            // At the commit, an invalid message would keep the rest of its pipeline from being sent.
-            Command::enqueue($this->client->url, $this->messageOf($dispatch));
-            WaitingJobs::add($transaction, $this, $dispatch);
-        } else {
-            AfterCommit::add($this->container, $transaction, function () use ($lock, $dispatch): void {
-                $this->raiseJobQueueingEvent(...self::eventArguments($dispatch));
-                $id = $this->enqueueHolder($lock, $dispatch->body, $dispatch->queueName, $dispatch->delay);
-                $this->raiseJobQueuedEvent(...self::eventArguments($dispatch, $id));
-            });
+        $failover = $this->failover();
+        if ($failover === null) {
+            $waiting->add($this, $this->dispatchOf($job, $data, $delay, $queue, waits: true));
+            return null;
         }
+
+        // At the commit, the failover connection must get the chance to try its other connections.
+        [$lock, $job] = [JobLock::claim($job), is_object($job) ? clone $job : $job];
+        $send = static function (array $dispatches) use ($failover, $job, $delay, $data, $queue): void {
+            $dispatches[0]->lock?->unclaim();
+            self::$committedJob = $job;
+            try {
+                $delay === null ? $failover->push($job, $data, $queue) : $failover->later($delay, $job, $data, $queue);
+            } finally {
+                self::$committedJob = null;
+            }
+        };
+        $waiting->add($failover, new Dispatch($job, '', $delay, $queue, $name, $lock), $send);
         return null;
     }
 
@@ -152,47 +149,47 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     /** Enqueues the jobs in one pipeline, and those that wait for a commit in another. */
     public function bulk(mixed $jobs, mixed $data = '', mixed $queue = null): void
     {
-        $name = $this->getQueue($queue);
-        $transaction = Transactions::current($this->container);
+        $waiting = Transactions::current($this->container);
         $now = $afterCommit = [];
         foreach ((array) $jobs as $job) {
-            $delay = $this->delayOf($job);
-            $dispatch = new Dispatch($job, $this->payloadOf($job, $name, $data, $delay), $delay, $queue, $name);
-            if ($transaction !== null && parent::shouldDispatchAfterCommit($job)) {
-                $afterCommit[] = $dispatch;
-                $this->releaseLocksOnRollback($job);
+            if ($waiting !== null && parent::shouldDispatchAfterCommit($job)) {
+                $afterCommit[] = $this->dispatchOf($job, $data, $this->delayOf($job), $queue, waits: true);
             } else {
-                $now[] = $dispatch;
+                $now[] = $this->dispatchOf($job, $data, $this->delayOf($job), $queue, waits: false);
             }
         }
 
-        $send = fn (array $dispatches) => $this->pipeline($dispatches, array_map($this->announce(...), $dispatches));
-        $send($now);
-        if ($afterCommit !== []) {
-            AfterCommit::add($this->container, $transaction, fn () => $send($afterCommit));
+        $this->pipeline($now);
+        $send = $this->pipeline(...);
+        foreach ($afterCommit as $dispatch) {
+            $waiting->add($this, $dispatch, $send);
         }
     }
 
     /**
-     * Enqueues single dispatches in one pipeline. It throws what the first one to fail would have thrown by itself.
+     * Enqueues single dispatches in one pipeline. It throws what one of them would have thrown by itself.
      *
      * @param list<Dispatch> $dispatches
      * @internal
      */
-    public function enqueueCommitted(array $dispatches): void
+    public function enqueueCommitted(array $dispatches, WaitingJobs $commit): void
     {
-        $messages = [];
         try {
-            foreach ($dispatches as $dispatch) {
-                $messages[] = $this->announce($dispatch);
-            }
-        } finally { // a listener that throws must not cost the earlier jobs
-            try {
-                $this->pipeline($dispatches, $messages);
-            } catch (BulkException $error) {
-                throw $error->getPrevious() ?? $error;
-            }
+            $this->pipeline($dispatches, $commit);
+        } catch (BulkException $error) {
+            throw $error->getPrevious() ?? $error;
         }
+    }
+
+    /**
+     * Reports whether an enqueue has failed because the server did not respond.
+     *
+     * @internal
+     */
+    public static function isOutage(?Throwable $error): bool
+    {
+        $cause = $error instanceof BulkException ? $error->getPrevious() : $error;
+        return $cause instanceof ConnectionException && !$cause->getPrevious() instanceof RefusedException;
     }
 
     public function pop(mixed $queue = null): ?QserverJob
@@ -330,45 +327,26 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     }
 
     /** Returns the transaction whose commit the job must wait for, if any. */
-    private function transactionOf(mixed $job): ?DatabaseTransactionRecord
+    private function transactionOf(mixed $job): ?WaitingJobs
     {
-        return parent::shouldDispatchAfterCommit($job) ? Transactions::current($this->container) : null;
+        $mayWait = $job !== self::$committedJob && parent::shouldDispatchAfterCommit($job);
+        return $mayWait ? Transactions::current($this->container) : null;
     }
 
-    private function releaseLocksOnRollback(mixed $job, ?JobLock $lock = null): void
-    {
-        if (method_exists($this, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
-            $this->registerRollbackCallbacksForJobsThatDispatchAfterCommit($job);
-        } elseif (!empty($job->debounceOwner) && class_exists(DebounceLock::class)) { // Laravel 13.6 to 13.18
-            $this->container->make('db.transactions')->addCallbackForRollback(
-                fn () => $this->container->make(DebounceLock::class)->release($job, $job->debounceOwner),
-            );
-        } elseif ($lock !== null && method_exists(DatabaseTransactionsManager::class, 'addCallbackForRollback')) {
-            $this->container->make('db.transactions')->addCallbackForRollback( // Laravel 12 to 13.18
-                fn () => $this->container->make(UniqueLock::class)->release($job),
-            );
-        }
-    }
-
-    /** A failed enqueue is noted too, so that the next dispatch finds out whether the job was stored. */
     private function enqueueHolder(
         JobLock $lock,
         #[\SensitiveParameter] string $payload,
         string $queue,
         mixed $delay,
     ): ?string {
-        $goesElsewhere = false;
+        $error = null;
         try {
             return $this->enqueue($payload, $queue, $delay, $lock->send());
         } catch (Throwable $error) {
-            $goesElsewhere = $this->failover() !== null;
             throw $error;
         } finally {
-            if ($goesElsewhere) {
-                $lock->unclaim();
-            } else {
-                $lock->sent((string) $this->connectionName, $queue);
-            }
+            $goesElsewhere = $error !== null && $this->failover() !== null;
+            $goesElsewhere ? $lock->unclaim() : $lock->sent((string) $this->connectionName, $queue, $error);
         }
     }
 
@@ -378,38 +356,71 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return $this->horizon()?->prepare($payload, $job) ?? $payload;
     }
 
-    private function messageOf(Dispatch $dispatch): Message
+    private function dispatchOf(mixed $job, mixed $data, mixed $delay, mixed $queue, bool $waits): Dispatch
     {
-        $group = MessageGroup::fromPayload($dispatch->body);
-        return new Message($dispatch->queueName, $dispatch->body, $this->seconds($dispatch->delay), ...$group);
+        $name = $this->getQueue($queue);
+        $payload = $this->payloadOf($job, $name, $data, $delay);
+
+        // The object would double a waiting job's memory. One listener of JobQueued is the service provider's.
+        $events = $waits && is_object($job) && empty($job->debounceOwner) ? $this->container['events'] : null;
+        $isNeeded = !$events instanceof Dispatcher
+            || $events->hasListeners(JobQueueing::class) || count($events->getListeners(JobQueued::class)) > 1;
+        $dispatch = new Dispatch($isNeeded ? $job : $job::class, $payload, $delay, $queue, $name, JobLock::claim($job));
+
+        if ($waits) { // an invalid job must throw while its transaction can still roll back
+            Command::enqueue($this->client->url, $this->messageOf($dispatch, null));
+        }
+        return $dispatch;
     }
 
-    /** Raises the event that precedes an enqueue, and returns the message. */
-    private function announce(Dispatch $dispatch): Message
+    private function messageOf(Dispatch $dispatch, ?string $key): Message
     {
-        $this->raiseJobQueueingEvent(...self::eventArguments($dispatch));
-        $this->horizon()?->enqueueing($dispatch->queueName, $dispatch->body);
-        return $this->messageOf($dispatch);
+        $group = MessageGroup::fromPayload($dispatch->body);
+        return new Message($dispatch->queueName, $dispatch->body, $this->seconds($dispatch->delay), ...$group, key: $key);
     }
 
     /**
      * @param list<Dispatch> $dispatches
-     * @param list<Message> $messages what announce() has returned for them
+     * @param ?WaitingJobs $commit after a commit, neither a refusal nor a listener's error stops the other jobs
      */
-    private function pipeline(array $dispatches, array $messages): void
+    private function pipeline(array $dispatches, ?WaitingJobs $commit = null): void
     {
-        $ids = [];
-        try {
-            $ids = $this->client->enqueueMany($messages);
-        } catch (BulkException $error) {
-            $ids = $error->stored;
-            throw $error;
-        } finally {
-            foreach ($ids as $index => $id) {
-                $dispatch = $dispatches[$index];
-                $this->horizon()?->enqueued($dispatch->queueName, $dispatch->body);
-                $this->raiseJobQueuedEvent(...self::eventArguments($dispatch, $id === null ? null : (string) $id));
+        $attempt = $commit === null ? static fn (Closure $step): mixed => $step() : $commit->attempt(...);
+        foreach ($dispatches as $dispatch) {
+            $attempt(fn () => $this->raiseJobQueueingEvent(...self::eventArguments($dispatch)));
+            $this->horizon()?->enqueueing($dispatch->queueName, $dispatch->body);
+        }
+
+        // The client stops after a chunk with an error, and has then taken only the messages that it has tried.
+        [$ids, $next, $cause] = [[], 0, null];
+        $remaining = function () use ($dispatches, &$next): Generator {
+            while ($dispatch = $dispatches[$next] ?? null) {
+                $next++;
+                yield $this->messageOf($dispatch, $dispatch->lock?->send());
             }
+        };
+        do {
+            [$first, $error] = [$next, null];
+            try {
+                $stored = $this->client->enqueueMany($remaining());
+            } catch (BulkException $failure) {
+                [$stored, $error] = [$failure->stored, $failure->getPrevious()];
+                $cause = $error instanceof RefusedException ? $cause ?? $error : $error; // an unknown outcome prevails
+            }
+            foreach (array_slice($dispatches, $first, $next - $first) as $index => $dispatch) {
+                $isStored = array_key_exists($index, $stored);
+                $dispatch->lock?->sent((string) $this->connectionName, $dispatch->queueName, $isStored ? null : $error);
+                $ids += $isStored ? [$first + $index => $stored[$index]] : [];
+            }
+        } while ($commit !== null && $next < count($dispatches) && !self::isOutage($error));
+
+        foreach ($ids as $index => $id) {
+            $this->horizon()?->enqueued($dispatches[$index]->queueName, $dispatches[$index]->body);
+            $arguments = self::eventArguments($dispatches[$index], $id === null ? null : (string) $id);
+            $attempt(fn () => $this->raiseJobQueuedEvent(...$arguments));
+        }
+        if ($cause !== null) {
+            throw new BulkException($ids, $cause);
         }
     }
 

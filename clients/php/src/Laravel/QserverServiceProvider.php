@@ -16,7 +16,25 @@ use InvalidArgumentException;
 use Qserver\Internal\Http;
 use Qserver\Url;
 
-/** Adds the queue driver "qserver", and a connection of that name. */
+/**
+ * Adds the queue driver "qserver", and a connection of that name.
+ *
+ * Besides extending Queue and Job, the driver relies on these private or undocumented parts of Laravel:
+ * - WaitingJobs, Transactions: the records of "db.transactions", and the calls that a connection makes to that manager.
+ * - The call stack, to recognize a batch's transaction (Transactions), a failover connection (QserverQueue) and
+ *   Horizon's autoscaler (ReadyCounts).
+ * - JobLock, LockNote: a cache's lock() goes through __call(), and so to a macro; the prefix "laravel_unique_job:";
+ *   UniqueLock::getKey(), which is protected in Laravel 10; the context keys "laravel_unique_job_*".
+ * - ObservedHandler: CallQueuedHandler's protected members, and the order of its steps.
+ * - FollowUp, CountingRepository: Batch::$repository, and the serialized form of a chain.
+ * - WaitingJobs, ObservedHandler, MessageGroup: a job's $debounceOwner and $uniqueLockOwner, and the fields of the jobs
+ *   that wrap listeners, mail, notifications and broadcasts.
+ * - QserverJob: the payload's fields, the worker's SIGALRM, and the order in which the worker calls a job.
+ * - WorkerListener: Worker::$name, $paused and $shouldQuit; the order of pops; the key "illuminate:queue:restart".
+ * - FatalPopException: the worker does not catch what an exception's report() throws.
+ * - ApplicationStores: "db.factory", and a clone of the Redis manager.
+ * - HorizonRecorder: Horizon's JobPayload, Stopwatch and events.
+ */
 final class QserverServiceProvider extends ServiceProvider
 {
     public function register(): void
@@ -39,6 +57,7 @@ final class QserverServiceProvider extends ServiceProvider
     public function boot(Dispatcher $events): void
     {
         $events->subscribe(WorkerListener::class);
+        $events->listen(static fn (TransactionCommitting $event) => WaitingJobs::dropIfAborted($event->connection));
         JobLock::install();
     }
 

@@ -6,7 +6,6 @@ namespace Qserver\Laravel;
 
 use Illuminate\Bus\DatabaseBatchRepository;
 use Illuminate\Contracts\Container\Container;
-use Illuminate\Database\DatabaseTransactionRecord;
 use Throwable;
 
 /**
@@ -17,41 +16,32 @@ use Throwable;
 final class Transactions
 {
     /**
-     * Returns the application's innermost transaction, if it has one.
+     * Returns the waiting jobs of the application's latest transaction, if it has one.
      *
      * The one in which a batch counts and enqueues its members is not the application's. It must roll back if they are
      * refused, and on a connection of its own, it commits too early.
      */
-    public static function current(Container $app): ?DatabaseTransactionRecord
+    public static function current(Container $app): ?WaitingJobs
     {
-        $records = $app->bound('db.transactions')
-            ? $app->make('db.transactions')->callbackApplicableTransactions()->all()
-            : [];
+        $manager = $app->bound('db.transactions') ? $app->make('db.transactions') : null;
+        $records = $manager?->callbackApplicableTransactions()->all() ?? [];
         if ($records !== [] && self::isAddingToBatch()) {
             array_pop($records);
         }
 
         // Laravel keeps the record of a transaction whose connection was lost or replaced, and may never commit it.
-        foreach (array_reverse($records) as $record) {
+        while ($record = array_pop($records)) {
             foreach ($app->make('db')->getConnections() as $database) {
                 if ($database->getName() === $record->connection && $database->transactionLevel() >= $record->level) {
-                    return $record;
+                    while ($outer = array_pop($records)) {
+                        $isParent = $outer->connection === $record->connection && $outer->level === $record->level - 1;
+                        $record = $isParent ? $outer : $record;
+                    }
+                    return WaitingJobs::of($database, $manager, $record);
                 }
             }
         }
         return null;
-    }
-
-    /** Returns the outermost transaction around the given one, or that itself if it is not nested. */
-    public static function outermost(Container $app, DatabaseTransactionRecord $transaction): DatabaseTransactionRecord
-    {
-        $outermost = $transaction;
-        foreach (array_reverse($app->make('db.transactions')->callbackApplicableTransactions()->all()) as $record) {
-            if ($record->connection === $outermost->connection && $record->level === $outermost->level - 1) {
-                $outermost = $record;
-            }
-        }
-        return $outermost;
     }
 
     /** @return array<string, int> how many transactions are open, by connection */
@@ -79,6 +69,7 @@ final class Transactions
                 }
             }
         }
+        WaitingJobs::dropAbandoned();
         return $found;
     }
 

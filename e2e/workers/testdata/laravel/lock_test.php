@@ -84,6 +84,30 @@ $tests['removed unique jobs'] = function () use ($runWorker): void {
     same(['0 run run', []], [notes(), (fn (): array => $this->storage)->call(Cache::getStore())]);
 };
 
+$tests['notes of unique jobs'] = function () use ($runWorker): void {
+    ini_set('error_log', '/dev/null');
+    createTables();
+    $entries = fn (): array => [(fn (): array => $this->storage)->call(Cache::getStore()), Cache::getStore()->locks];
+
+    // Laravel 13.50 releases the lock of a dispatch that throws, and would leave a note behind.
+    api('queues/default/pause', 'POST', ['what' => 'enqueue']);
+    $dispatch = function (): void {
+        dispatch(new UniqueScript());
+    };
+    foreach ([$dispatch, fn () => DB::transaction($dispatch)] as $refused) {
+        matches('full or paused', raised($refused));
+        same([[], []], $entries());
+    }
+    api('queues/default/resume', 'POST');
+
+    // Laravel 10 keeps the lock of a job whose model is missing.
+    foreach (class_exists(Illuminate\Log\Context\Repository::class) ? [true, false] : [] as $isDeleted) {
+        dispatch(new App\OrphanedJob($isDeleted));
+        $runWorker('--once');
+        same([[], [], 0, (int) !$isDeleted], [...$entries(), Queue::size(), DB::table('failed_jobs')->count()]);
+    }
+};
+
 $tests['unique jobs of a producer'] = function (): void {
     ini_set('error_log', '/dev/null');
     dispatch(new UniqueScript());

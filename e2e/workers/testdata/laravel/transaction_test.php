@@ -5,9 +5,9 @@
 use App\{DebouncedScript, GroupedListener, GroupedMail, GroupedNotification, Script, UniqueScript};
 use Illuminate\Bus\DebounceLock;
 use Illuminate\Foundation\Testing\DatabaseTransactionsManager;
-use Illuminate\Queue\Events\JobQueueing;
-use Illuminate\Support\Facades\{Bus, Cache, DB, Event, Notification, Queue};
-use Qserver\Exception\NotStoredException;
+use Illuminate\Queue\Events\{JobQueued, JobQueueing};
+use Illuminate\Support\Facades\{Artisan, Bus, Cache, DB, Event, Notification, Queue};
+use Qserver\Exception\{BulkException, NotSentException, NotStoredException};
 
 /** Dispatches in a transaction that rolls back, and in one that commits. Returns the jobs before and after each end. */
 function sizesAround(Closure $dispatch): array
@@ -35,18 +35,6 @@ function checkSharedPipeline(): void
     DB::transaction(fn () => [$push(), $push('other'), $push(), DB::afterCommit($noteSize), $push(), $push()]);
     unset($GLOBALS['onQueued']);
     same([[3, 3, 3, 3, 5, 5], 4, 1], [$sizes, Queue::clear('default'), Queue::clear('other')]);
-
-    // A later job's failure costs no earlier one.
-    api('queues/other/settings', 'PATCH', ['max_items' => 1]);
-    try {
-        DB::transaction(fn () => [$push(), $push('other'), $push('other')]);
-        throw new Exception('the refusal was not raised');
-    } catch (NotStoredException) {
-        same([1, 1], [Queue::clear('default'), Queue::clear('other')]);
-    }
-    Event::listen(fn (JobQueueing $event) => $event->job === 'vetoed' ? throw new Exception('no') : null);
-    same('no', raised(fn () => DB::transaction(fn () => [$push(), Queue::push('vetoed')])));
-    same(1, Queue::clear('default'));
 
     // An invalid job fails while the transaction can still roll back.
     DB::beginTransaction();
@@ -148,6 +136,62 @@ $tests['after commit'] = function (): void {
     $waiting['job']();
     same(1, Queue::clear('default'));
     same([0, 0, 0, 1], sizesAround($waiting['job']));
+};
+
+$tests['errors around a commit'] = function (): void {
+    noteWarnings();
+    $errorOf = fn (Closure $body): mixed => rescue(fn () => DB::transaction($body), fn (Throwable $error) => $error, false);
+    $push = fn (string $queue = 'default') => Queue::push(new Script(), queue: $queue);
+    $fail = fn () => DB::afterCommit(fn () => throw new LogicException('the callback broke'));
+    api('queues/full/pause', 'POST', ['what' => 'enqueue']);
+
+    // A refusal costs neither the application's callbacks nor other jobs, even beyond the client's first 256.
+    $error = $errorOf(fn () => [$push('full'), array_map($push, array_fill(0, 300, 'default')), $fail(), $push()]);
+    same([NotStoredException::class, 301, 'the callback broke'], [$error::class, Queue::clear('default'), notes()]);
+    $error = $errorOf(fn () => [$fail(), $push('full'), $push()]);
+    same([LogicException::class, 1], [$error::class, Queue::clear('default')]);
+    $error = $errorOf(fn () => [Queue::bulk([new Script()], queue: 'full'), $push()]);
+    same([BulkException::class, 1], [$error::class, Queue::clear('default')]);
+
+    // The commit waits for an unreachable server only once.
+    config(['queue.connections.elsewhere.url' => 'qserver://' . getenv('CLOSED_ADDRESS') . '?retry=0']);
+    Event::listen(JobQueueing::class, function (JobQueueing $event) use (&$tried): void {
+        $tried[] = $event->connectionName;
+    });
+    $pushBoth = fn () => [Queue::connection('elsewhere')->push(new Script()), $push()];
+    same(NotSentException::class, $errorOf(fn () => [$pushBoth(), $pushBoth()])::class);
+    same([['elsewhere', 'qserver', 'qserver'], 2], [$tried, Queue::clear('default')]);
+
+    // After a failed COMMIT, a job's locks are free without a further transaction.
+    DB::unprepared('pragma foreign_keys = on;
+        create table orders (id integer primary key, parent references orders deferrable initially deferred)');
+    $failCommit = 'app("db")->transaction(function () {
+        dispatch(new App\UniqueScript());
+        dispatch(new App\DebouncedScript());
+        app("db")->table("orders")->insert(["parent" => -1]);
+    });';
+    matches('FOREIGN KEY', raised(fn () => eval($failCommit)));
+    DB::getPdo()->rollBack(); // SQLite keeps the transaction open
+    dispatch(new UniqueScript());
+    same([false, 1], [class_exists(DebounceLock::class) && Cache::has(DebounceLock::getKey(new DebouncedScript())), Queue::clear('default')]);
+
+    dispatch(new Script("raised(function () { $failCommit });"));
+    Artisan::call('queue:work --once');
+    same([[], 0], [Cache::getStore()->locks, Queue::size()]);
+};
+
+$tests['large transaction'] = function (): void {
+    Event::forget(JobQueued::class);
+    (new Qserver\Laravel\QserverServiceProvider(app()))->register(); // only its own listener remains
+    DB::transaction(fn () => Queue::push(new Script())); // loads the classes
+    [$count, $size, $before] = [300, 30_000, memory_get_usage()];
+    DB::transaction(function () use ($count, $size, $before): void {
+        for ($i = 0; $i < $count; $i++) {
+            dispatch(new Script(str_repeat(' ', $size)));
+        }
+        same(1.0, round((memory_get_usage() - $before) / ($count * $size)));
+    });
+    same($count + 1, Queue::size());
 };
 
 // The worker would stay in that transaction, and hold back whatever any later job dispatches.

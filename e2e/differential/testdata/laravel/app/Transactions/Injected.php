@@ -1,0 +1,7 @@
+<?php
+
+namespace App\Transactions;
+
+final class Injected extends \Exception
+{
+}
