@@ -89,7 +89,7 @@ var laravelCases = []string{
 	"cancellation in an outage", "middleware after an outage", "transaction left open",
 	"transactions and batches", "after commit", "removed unique jobs", "unique jobs of a producer", "several queues", "groups",
 	"listing", "unknown counts", "follow-ups", "interrupted steps", "cancellation",
-	"errors around a commit", "large transaction", "notes of unique jobs",
+	"errors around a commit", "large transaction", "notes of unique jobs", "lost reservations", "timeout without a kill",
 }
 
 // TestLaravel runs the driver's own tests. CI runs them on the newest Laravel.

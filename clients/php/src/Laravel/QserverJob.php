@@ -42,6 +42,8 @@ final class QserverJob extends Job implements JobContract
     private bool $poppedByWorker = false;
     private bool $handlerReturned = false;
     private bool $settled = false;
+    /** The server has confirmed the request that settled the job, so the reservation was not lost. */
+    private bool $confirmed = false;
     private bool $failing = false;
     private bool $ackDeferred = false;
     private bool $endedAsCanceled = false;
@@ -199,7 +201,7 @@ final class QserverJob extends Job implements JobContract
             return;
         }
 
-        if ($this->settled && $this->isDeleted() && !$this->isReleased()) {
+        if ($this->confirmed && $this->isDeleted() && !$this->isReleased()) {
             $this->enqueueCopy($delay);
         }
         parent::release($delay);
@@ -399,6 +401,11 @@ final class QserverJob extends Job implements JobContract
      */
     public function abandonAfterTimeout(): void
     {
+        if (!($this->container->make('queue.worker')::$killOnTimeout ?? true)) { // it throws into the handler instead
+            $this->consumer->cancelTimeout($this->delivery);
+            return;
+        }
+
         $this->running = false; // the handler never resumes
         $timeout = TimeoutExceededException::forJob($this);
         if ($this->endIfCanceled($timeout)) {
@@ -681,10 +688,6 @@ final class QserverJob extends Job implements JobContract
     /** As on Redis, releasing a deleted job brings it back. Its message is gone, so a new one replaces it. */
     private function enqueueCopy(mixed $delay): void
     {
-        if ($this->consumer->dropsCopy($this->delivery)) {
-            return;
-        }
-
         if ($this->delivery->groupLimit === 'ordered') {
             $effect = 'so it loses its place in an ordered group';
             $this->connection->warnOnce("{$this->resolveName()} was released after it had ended, $effect");
@@ -703,40 +706,18 @@ final class QserverJob extends Job implements JobContract
 
     /**
      * A job that Laravel wants to run again must not become a dead letter at the queue's max_deliveries, so the server
-     * counts its deliveries from zero. If it refuses that, as 1.9 does, a copy replaces the job.
+     * counts its deliveries from zero. After a lost reservation, bury() only logs that.
      *
      * @param Throwable|string|null $failure null if the job only waits, as for a rate limit
      */
     private function retryPastLimit(Throwable|string|null $failure, int $delay): bool
     {
-        $isHeld = fn (): bool => $this->consumer->stillHolds($this->delivery);
-        $body = $this->bodyOfCopy();
-        if ($isHeld() && $this->consumer->retryInPlace($this->delivery, $failure ?? '', $body, $delay, null)) {
-            return true;
-        }
-        if (!$isHeld()) { // a copy would duplicate it; release() logs the lost lease
-            return $this->consumer->release($this->delivery, $delay, expected: true);
-        }
-        if ($this->delivery->groupLimit === 'ordered' || $this->delivery->key !== $this->lockKey()) {
-            return $this->buryAtLimit('a copy would lose its job key or its place in an ordered group');
-        }
-
-        try {
-            $this->connection->enqueue($body, $this->queue, $delay, $this->lockKey());
-        } catch (QserverException $error) {
-            return $this->buryAtLimit("its copy failed ({$error->getMessage()})");
-        }
-        return $failure === null
-            ? $this->consumer->ackReporting($this->delivery, skipped: true, reason: 'released')
-            : $this->consumer->ackFailed($this->delivery, $failure);
-    }
-
-    private function buryAtLimit(string $obstacle): bool
-    {
-        $reason = "{$this->resolveName()} is a dead letter: it was released on its last delivery, and $obstacle; "
-            . "set max_deliveries=none on the queue $this->queue, and redrive the job";
-        $this->connection->warnOnce($reason);
-        return $this->consumer->bury($this->delivery, "ReleasedTooOften: $reason");
+        $isStored = !LeaseWatch::foundLost($this->delivery)
+            && $this->consumer->retryInPlace($this->delivery, $failure ?? '', $this->bodyOfCopy(), $delay, null);
+        return $isStored || $this->consumer->bury(
+            $this->delivery,
+            "ReleasedTooOften: the server refused to retry {$this->resolveName()} past the queue's max_deliveries",
+        );
     }
 
     private function bodyOfCopy(): string
@@ -771,6 +752,7 @@ final class QserverJob extends Job implements JobContract
         $this->settled = true;
         self::withoutAlarm(function () use ($request, $delay): void {
             $result = $request();
+            $this->confirmed = $result === true;
             $this->horizon?->settled($this, is_int($result) ? $result : $delay);
         });
         $this->endIfFoundCanceled();

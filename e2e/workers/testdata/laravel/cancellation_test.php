@@ -106,13 +106,12 @@ $tests['cancellation'] = function () use ($runWorker): void {
         same(1, Queue::clear('default'));
     }
 
-    // A job that has only lost its lease keeps its lock and its place in the batch, and still sends its copy.
-    $ends = ['throw new Exception();' => 1, '$this->release();' => 1, '$this->delete(); $this->release();' => 2];
-    foreach ($ends as $end => $jobs) {
+    // A job that has only lost its lease keeps its lock and its place in the batch, and sends no copy.
+    foreach (['throw new Exception();', '$this->release();', '$this->delete(); $this->release();'] as $end) {
         $batch = dispatchMember($job = new UniqueScript("releaseRunningJobs(); $end", ON_FAILURE, 3));
         $runWorker('--once');
         matches('^qserver: .*lease lost', notes());
-        same([$end, 0, false, $jobs], [$end, $batch->fresh()->failedJobs, lock($job), Queue::clear('default')]);
+        same([$end, 0, false, 1], [$end, $batch->fresh()->failedJobs, lock($job), Queue::clear('default')]);
     }
 };
 

@@ -4,7 +4,8 @@
 
 use App\InterruptibleScript;
 use App\Script;
-use Illuminate\Queue\Events;
+use Illuminate\Contracts\Debug\ExceptionHandler;
+use Illuminate\Queue\{Events, TimeoutExceededException, Worker, WorkerOptions};
 use Illuminate\Support\Facades\{Artisan, Bus, DB, Event, Notification, Queue};
 use Symfony\Component\Process\Process;
 
@@ -37,17 +38,6 @@ $tests['releases at max_deliveries'] = function (): void {
     work();
     same(['1 2 3 4 5 failed', []], [notes(), messages('dead')]);
 
-    // A job that the server has taken back gets no copy.
-    noteWarnings();
-    Queue::push(new Script());
-    Queue::pop()->release();
-    $job = Queue::pop();
-    (new Qserver\Client(getenv('QSERVER_URL')))->requeue($job->delivery);
-    $job->release();
-    same(1, Queue::size());
-    matches('lease lost', notes());
-    Queue::clear('default');
-
     // Laravel's limit also decides after exceptions, and an ordered group keeps its order.
     api('queues/default/settings', 'PATCH', ['group_limit' => 'ordered']);
     $throw = 'note($this->attempts()); throw new Exception("no paper");';
@@ -74,6 +64,42 @@ $tests['releases at max_deliveries'] = function (): void {
     array_map(work(...), ['', '', '']);
     same([1], delays());
     matches('^Timeout.*\|Exit', implode('|', messages('dead')));
+};
+
+// A job that the server has taken back gets no copy.
+$tests['lost reservations'] = function (): void {
+    createTables();
+    noteWarnings();
+    foreach ([2, 1] as $limit) {
+        api('queues/default/settings', 'PATCH', ['max_deliveries' => $limit]);
+        foreach (['release', 'delete release', 'fail release'] as $calls) {
+            file_put_contents(getenv('TEST_LOG'), '');
+            $id = Queue::push(new Script());
+            $job = Queue::pop();
+            (new Qserver\Client(getenv('QSERVER_URL')))->requeue($job->delivery);
+            array_map(fn (string $call) => $job->$call(), explode(' ', $calls));
+            same([$calls, [(int) $id], 1], [$calls, messages('ready', 'id'), Queue::clear('default')]);
+            same([$calls, 1], [$calls, substr_count(notes(), 'lease lost')]);
+        }
+    }
+};
+
+// With $killOnTimeout off, the worker of newer versions throws into the handler after JobTimedOut.
+$tests['timeout without a kill'] = function (): void {
+    ini_set('error_log', '/dev/null');
+    $worker = new class (app('queue'), app('events'), app(ExceptionHandler::class), fn () => false) extends Worker {
+        public static $killOnTimeout = false;
+    };
+    app()->instance('queue.worker', $worker);
+    if (!property_exists(Worker::class, 'killOnTimeout')) {
+        Event::listen(fn (Events\JobTimedOut $event) => throw TimeoutExceededException::forJob($event->job));
+    }
+
+    $timeOut = 'posix_kill(getmypid(), SIGALRM); sleep(100);';
+    Queue::push(new Script("raised(function () { $timeOut }); note(count(messages('reserved')));", tries: 2));
+    Queue::push(new Script("note(\$this->attempts()); $timeOut", 'note("failed");', tries: 2));
+    $worker->daemon('qserver', 'default', new WorkerOptions(memory: 1000, sleep: 0, stopWhenEmpty: true));
+    same(['1 1 2 failed', 0], [notes(), Queue::size()]);
 };
 
 $tests['failure statistics'] = function (): void {
@@ -235,7 +261,7 @@ $tests['idle worker'] = function (): void {
     same([2, 'run'], [$rounds, notes()]);
 
     // No two rounds in a row have the same queue, so none can long-poll.
-    Illuminate\Queue\Worker::popUsing('rotating', function (Closure $pop) use (&$rounds): mixed {
+    Worker::popUsing('rotating', function (Closure $pop) use (&$rounds): mixed {
         return $pop('queue' . $rounds % 2);
     });
     $rounds = 10;
