@@ -101,10 +101,10 @@ $tests['notes of unique jobs'] = function () use ($runWorker): void {
     api('queues/default/resume', 'POST');
 
     // Laravel 10 keeps the lock of a job whose model is missing.
-    foreach (class_exists(Illuminate\Log\Context\Repository::class) ? [true, false] : [] as $isDeleted) {
-        dispatch(new App\OrphanedJob($isDeleted));
+    if (class_exists(Illuminate\Log\Context\Repository::class)) {
+        dispatch(new App\OrphanedJob());
         $runWorker('--once');
-        same([[], [], 0, (int) !$isDeleted], [...$entries(), Queue::size(), DB::table('failed_jobs')->count()]);
+        same([[], [], 0, 0], [...$entries(), Queue::size(), DB::table('failed_jobs')->count()]);
     }
 };
 

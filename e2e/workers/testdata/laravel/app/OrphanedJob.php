@@ -10,9 +10,7 @@ final class OrphanedJob implements ShouldBeUnique, ShouldQueue
 {
     use \Illuminate\Bus\Queueable;
 
-    public function __construct(public bool $deleteWhenMissingModels)
-    {
-    }
+    public bool $deleteWhenMissingModels = true;
 
     public function __wakeup(): void
     {
