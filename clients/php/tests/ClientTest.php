@@ -185,8 +185,8 @@ final class ClientTest extends TestCase
         $refusedAs = [
             'VERSION 1.0.0' => '1.0',
             'VERSION 1.8.0+0123456789ab' => '1.8',
-            'VERSION 1.9.0' => null,
-            'VERSION 1.10.0' => null,
+            'VERSION 1.9.0' => '1.9',
+            'VERSION 10.1.0' => null,
             'VERSION 2.0.0' => null,
             'VERSION devel' => null,
             'ERROR' => null,
@@ -228,7 +228,7 @@ final class ClientTest extends TestCase
         } else {
             self::same(stream_get_contents($peer), '');
             self::same($program->finish(), Exception\RefusedException::class . ": $host: the server runs qserver "
-                . "$refusedAs, but this package needs 1.9 or later: "
+                . "$refusedAs, but this package needs 2.0 or later: "
                 . 'upgrade the server first, as docs/upgrading.md describes');
         }
     }
@@ -375,30 +375,24 @@ final class ClientTest extends TestCase
         self::same($program->finish(), '77');
     }
 
-    public function testRefusedOutcomes(): void
+    public function testAckWithARefusedReason(): void
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');
         $program = $this->php('
             $job = new Qserver\Job("", "q", 1, "7");
-            try {
-                $client->release($job);
-            } catch (Qserver\Exception\RefusedException $error) {
-                echo preg_match("/too old for this request: upgrade it/", $error->getMessage());
-            }
             echo $client->ackFailed($job, "x");
         ', stream_socket_get_name($server, false) . '?timeout=60');
 
         $peer = stream_socket_accept($server, 60);
         $exchanges = [
-            "stats qserver\r\nversion" => "END\r\nVERSION 1.9.0",
-            'md q Lrelease=0,position=back,id=7' => 'CLIENT_ERROR unknown queue option',
+            "stats qserver\r\nversion" => "END\r\nVERSION 2.0.0",
             "ms q 1 Lfail,ack,id=7\r\nx" => 'SERVER_ERROR object too large for cache',
             'md q Lid=7' => 'HD',
         ];
         foreach ($exchanges as $command => $reply) {
             self::answer($peer, $command, $reply);
         }
-        self::same($program->finish(), '11');
+        self::same($program->finish(), '1');
     }
 
     /** @param resource $peer */

@@ -55,8 +55,7 @@ final class GiveBackTest extends TestCase
     }
 
     /**
-     * @testWith ["CLIENT_ERROR unknown queue option (see -key-options): requeue", 60, "too old for this request"]
-     *           ["SERVER_ERROR out of memory storing object", 60, "out of memory"]
+     * @testWith ["SERVER_ERROR out of memory storing object", 60, "out of memory"]
      *           ["CLIENT_ERROR the user lacks the right", 60, "lacks the right"]
      *           ["NF", null, ""]
      */

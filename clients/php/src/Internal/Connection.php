@@ -78,7 +78,7 @@ final class Connection
     }
 
     /**
-     * Logs in if the server demands it, and refuses a server that is not qserver 1.9 or later.
+     * Logs in if the server demands it, and refuses a server that is not qserver 2.0 or later.
      *
      * @param ?float $limit replaces the URL's timeout
      */
@@ -94,9 +94,9 @@ final class Connection
         }
         $reply->expect($this->host, 'END', 'STORED');
 
-        if (preg_match('/^VERSION (1\.[0-8])\./', $this->readVersion(), $match)) {
+        if (preg_match('/^VERSION (1\.\d+)\./', $this->readVersion(), $match)) {
             throw new RefusedException(
-                "$this->host: the server runs qserver $match[1], but this package needs 1.9 or later: "
+                "$this->host: the server runs qserver $match[1], but this package needs 2.0 or later: "
                     . 'upgrade the server first, as docs/upgrading.md describes',
             );
         }

@@ -71,9 +71,6 @@ final class Reply
             str_starts_with($this->line, 'HTTP/') => new Exception\RefusedException(
                 "$message; is this qserver's memcached port?",
             ),
-            str_contains($this->line, 'unknown queue option') => new Exception\RefusedException(
-                "$message; the server is too old for this request: upgrade it to 2.0, as docs/upgrading.md describes",
-            ),
             str_contains($this->line, 'flush_all not allowed') => new Exception\PermissionException(
                 "$subject: a purge requires -allow-flush-all or, on a server with users, the maintain permission",
             ),
