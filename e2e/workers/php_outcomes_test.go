@@ -57,22 +57,22 @@ func TestPHPInProcessJobDefersSignals(t *testing.T) {
 	}
 }
 
-// A retry into another group is a copy, which needs another connection. Without it, Messenger cannot count the attempts.
-func TestSymfonyExitsIfItCannotLogInForARetry(t *testing.T) {
+// The copy for a failure transport needs another connection. Without it, every last failure would become a dead letter.
+func TestSymfonyExitsIfItCannotLogInForACopy(t *testing.T) {
 	s := subjects[slices.IndexFunc(subjects, func(s subject) bool { return s.name == "symfony-stable" })]
-	body := retriedJobBody(t, s) // it names a group
+	body := retriedJobBody(t, s)
 	scenario{run: func(parent *trial) {
 		c := &faultTrial{trial: parent}
 		c.users = c.authFile()
 		c.serve("-auth-file", c.users)
-		w := c.work(workerOptions{url: patientURL(withLogin("bob", "s3cret", c.server.Addr)), retry: true})
+		w := c.work(workerOptions{url: patientURL(withLogin("bob", "s3cret", c.server.Addr)), queues: []string{"jobs", "chained"}})
 		c.warmUp()
 		c.changePassword()
 		w.stopping = true
-		c.putRaw("jobs", body)
-		c.await("the worker's exit", func() bool { return !w.Running() || c.events("start", retriedJob) > 1 })
-		if w.Running() || w.Cmd.ProcessState.Success() || c.counts("jobs").Items != 1 {
-			c.Errorf("got %v and %d messages, want an error and the message", w.Cmd.ProcessState, c.counts("jobs").Items)
+		c.putRaw("chained", body)
+		c.await("the worker's exit", func() bool { return !w.Running() })
+		if dead := c.counts("chained").Dead; w.Cmd.ProcessState.Success() || dead != 1 {
+			c.Errorf("got %v and %d dead letters, want an error and the message", w.Cmd.ProcessState, dead)
 		}
 		if !strings.Contains(w.Output(), "authentication failed") {
 			c.Error("the worker did not give the reason")

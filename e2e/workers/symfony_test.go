@@ -36,7 +36,7 @@ func init() {
 				return symfonyConsole(t, env, workerOptions{url: url}, "app:produce")
 			},
 			lacks: map[feature]string{
-				queueBackoff: "Messenger sends each retry as a new message, delayed by its retry strategy",
+				queueBackoff: "Messenger delays each retry by its retry strategy",
 				concurrency:  "messenger:consume handles one message at a time",
 				bulkEnqueue:  "Messenger sends one message at a time",
 				oneRoundTrip: "messenger:consume decides only after the ack whether to take another message",
@@ -83,7 +83,7 @@ type symfonyApp struct {
 // command returns a console command. A failed message is retried once, without a delay.
 func (a symfonyApp) command(command string) *exec.Cmd {
 	cmd := symfonyConsole(a.T, a.env, workerOptions{url: clientURL(a, a.server), lease: 600}, strings.Fields(command)...)
-	cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=0", "TEST_LOG="+a.log)
+	cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=0", "TEST_LOG="+a.log, "QSERVER_ADMIN="+a.server.HTTP)
 	cmd.Env = append(cmd.Env, a.variables...)
 	return cmd
 }
@@ -304,7 +304,7 @@ func TestSymfony(t *testing.T) {
 				a.variables = []string{"LOCK_DSN=sqlite:" + filepath.Join(a.TempDir(), "locks")}
 
 				// Each message is stored only if the previous one has released the lock.
-				for _, job := range []string{"fail when canceled", "canceled for good", "fail when gone"} {
+				for _, job := range []string{"fail when canceled", "canceled for good", "fail when lost"} {
 					a.dispatch("jobs", job, fmt.Sprintf(`"key": %q, "lock": "shared"`, job))
 					if ready := a.trial.counts("jobs").Ready; ready != 1 {
 						a.Fatalf("%q: got %d ready messages, want 1", job, ready)
@@ -312,15 +312,28 @@ func TestSymfony(t *testing.T) {
 					a.run("messenger:consume jobs --limit=1", "")
 				}
 
-				a.dispatch("jobs", "duplicate of the retry", `"lock": "shared"`)
+				a.dispatch("jobs", "duplicate", `"lock": "shared"`)
 				if counts := a.trial.counts("jobs"); counts.Ready+counts.Delayed != 1 {
-					a.Errorf("got %+v, want only the retry", counts)
+					a.Errorf("got %+v, want only the original", counts)
 				}
 			},
-			"a message that is gone without a cancellation is retried": func(a symfonyApp) {
-				a.dispatch("json", "fail when gone", "")
-				a.want(a.run("messenger:consume json --limit=1", ""), "lease lost")
-				a.await("the retry", func() bool { return a.trial.counts("json").Ready == 1 })
+			"a message that has lost its reservation gets no copy": func(a symfonyApp) {
+				a.dispatch("json", "fail when lost", "")
+				for _, retries := range []string{"RETRIES=1", "RETRIES=0"} { // as a retry, and in the failure transport
+					a.variables = []string{retries}
+					a.want(a.run("messenger:consume json --limit=1", ""), "lease lost")
+					a.want(a.counts("json"), "ready=1 reserved=0 delayed=0 dead=0")
+					a.want(a.counts("failed"), "EN")
+				}
+			},
+			"a retry stays the same message, whatever group its stamp names": func(a symfonyApp) {
+				a.dispatch("jobs", "fail once", `"group": "g"`)
+				a.putRaw("jobs", a.take().Body)
+				id := a.messages("ready")[0].ID
+				a.run("messenger:consume jobs --limit=1", "")
+				if ready := a.messages("ready"); len(ready) != 1 || ready[0].ID != id {
+					a.Errorf("got the ready messages %+.100v, want message %d", ready, id)
+				}
 			},
 			"a batch that lost a lease does not start": func(a symfonyApp) {
 				a.dispatch("batch", "pending", "")

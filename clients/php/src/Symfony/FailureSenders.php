@@ -38,7 +38,7 @@ final class FailureSenders implements ContainerInterface
             public function send(Envelope $envelope): Envelope
             {
                 $delivery = $envelope->last(DeliveryStamp::class);
-                if ($delivery?->consumer->dropsCopy($delivery->job)) { // the transport may be of another kind
+                if ($delivery?->transport->dropsCopy($delivery)) { // the transport may be of another kind
                     return $envelope;
                 }
 

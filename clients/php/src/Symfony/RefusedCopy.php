@@ -11,7 +11,7 @@ use Symfony\Component\Messenger\Stamp\RedeliveryStamp;
 use Throwable;
 
 /**
- * Keeps a failed message whose copy could not be stored, as a retry or in the failure transport.
+ * Keeps a failed message whose retry, or whose copy in the failure transport, could not be stored.
  *
  * The original's body still has the old retry count. The new one therefore travels in its failure reason, which the
  * server returns with the next delivery.

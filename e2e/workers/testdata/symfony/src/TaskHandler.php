@@ -3,6 +3,7 @@
 namespace App;
 
 use Qserver\Client;
+use Qserver\Internal\Admin;
 use Qserver\Signals;
 use Qserver\Symfony\RunningJobs;
 use Symfony\Component\Messenger\Attribute\AsMessageHandler;
@@ -21,8 +22,8 @@ final class TaskHandler
         if (str_contains($task->text, 'canceled')) {
             (new Client())->cancel($queue, $task->text, running: true);
         }
-        if ($task->text === 'fail when gone') {
-            (new Client())->purge($queue);
+        if (str_ends_with($task->text, 'when lost')) { // the server ends the reservation, as a crash does
+            (new Admin((new Client())->url))->act($queue, ['do' => 'release']);
         }
         if ($task->text === 'fail when replaced') {
             (new Client())->enqueue('jobs', 'newer', key: 'k');
