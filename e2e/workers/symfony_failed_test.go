@@ -209,13 +209,19 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				o.fail(`"priority": 0`, "urgent")
 				o.putMissingClass(0)
 				o.fail("", "deleted", "fail again", "last")
-				answers, order := "skip\ndelete\nretry\nretry\nretry\n", []string{"fail again", "last", "urgent"}
+				answers, order, ready := "skip\ndelete\nretry\nretry\n", []string{"fail again", "last"}, 1
 				if o.env == harness.Stable { // it cannot skip
-					answers, order = "retry\ndelete\nretry\nretry\n", []string{"urgent", "fail again", "last"}
+					answers, order, ready = "retry\ndelete\nretry\nretry\n", []string{"urgent", "fail again", "last"}, 0
 				}
 				o.want(o.with("FAILED_DELAY=3600000").run("retry", answers, 1), `the message class App\Gone does not exist`)
 				o.wantOrder(order...)
-				o.want(o.counts("failed"), "ready=0 reserved=0 delayed=1 dead=1")
+				o.want(o.counts("failed"), fmt.Sprintf("ready=%d reserved=0 delayed=1 dead=1", ready))
+			},
+			"retry runs each message once with the calls of Symfony 8.2": func(o symfonyOperator) {
+				o.fail("", "fail again", "b", "c")
+				o.with("FAILED_DELAY=0").run("app:retry --transport=failed --force", "", 0)
+				o.wantOrder("fail again", "b", "c")
+				o.want(o.counts("failed"), "ready=1 reserved=0 delayed=0 dead=0")
 			},
 			"a skipped message comes after those of every group": func(o symfonyOperator) {
 				if o.env == harness.Stable {
@@ -223,7 +229,9 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				}
 				o.fail(`"group": "g"`, "a", "b", "c", "d", "e")
 				o.run("retry "+o.ids("failed")[0], "skip\n", 0)
-				o.run("retry", "skip\n"+strings.Repeat("retry\n", 5), 0)
+				o.run("retry", "skip\n"+strings.Repeat("retry\n", 4), 0)
+				o.wantOrder("c", "d", "e", "a") // a command does not ask twice about a message
+				o.run("retry --force", "", 0)
 				o.wantOrder("c", "d", "e", "a", "b")
 				o.wantEmpty()
 			},

@@ -121,10 +121,11 @@ func (a symfonyApp) wantOneLoggedJob(attempts int) {
 func (a symfonyApp) counts(queue string) string { return a.server.Talk(a, "me "+queue+"\r\nquit\r\n") }
 
 // loseLeases runs a worker until it exits. Its messages are released while the last of them, "gated", waits to start.
-func (a symfonyApp) loseLeases(queue string, messages int) *harness.Process {
+// Only the jobs in stillRun may run after that.
+func (a symfonyApp) loseLeases(queue string, messages int, stillRun ...string) *harness.Process {
 	a.dispatch(queue, "gated", "")
 	gate, open := a.blockingJob()
-	cmd := a.command(fmt.Sprint("messenger:consume ", queue, " --limit=", messages))
+	cmd := a.command(fmt.Sprint("messenger:consume -v ", queue, " --limit=", messages))
 	cmd.Env = append(cmd.Env, "GATE="+gate, "LEASE=3")
 	worker := a.spawn(cmd)
 	a.awaitEvent("start", gate, 1)
@@ -132,7 +133,7 @@ func (a symfonyApp) loseLeases(queue string, messages int) *harness.Process {
 	a.await("the release", func() bool { return a.trial.counts(queue).Reserved == 0 })
 	open()
 	a.await("the worker's exit", func() bool { return !worker.Running() })
-	a.wantOrder(gate)
+	a.wantOrder(append([]string{gate}, stillRun...)...)
 	a.want(a.counts(queue), fmt.Sprintf("ready=%d ", messages))
 	return worker
 }
@@ -201,9 +202,9 @@ func TestSymfony(t *testing.T) {
 				a.run("messenger:consume jobs --limit=1", "")
 				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=1")
 			},
-			"a failed message from another kind of transport has no key": func(a symfonyApp) {
-				a.dispatch("jobs", "newer", `"key": "k"`)
-				a.dispatch("jobs", "failed", `"key": "k", "redelivered": true`)
+			"a failed message that is sent again has no key, and is not deduplicated": func(a symfonyApp) {
+				a.dispatch("jobs", "newer", `"key": "k", "dedup": "d"`)
+				a.dispatch("jobs", "failed", `"key": "k", "dedup": "d", "redelivered": true`) // as by --redispatch
 				a.dispatch("jobs", "failed too", `"key": "k", "unique": true, "redelivered": true`)
 				a.want(a.counts("jobs"), "ready=3 ")
 			},
@@ -337,7 +338,15 @@ func TestSymfony(t *testing.T) {
 			},
 			"a batch that lost a lease does not start": func(a symfonyApp) {
 				a.dispatch("batch", "pending", "")
-				a.want(a.loseLeases("batch", 2).Output(), "lost its lease in a pending batch")
+				out := a.loseLeases("batch", 2).Output()
+				a.want(out, "lost its lease in a pending batch")
+				a.want(out, `Exception\RuntimeException]`) // a cooldown strategy of Symfony 8.2 catches TransportException
+			},
+			"a lost lease in a child process does not stop the worker": func(a symfonyApp) {
+				a.dispatch("batch", "in a child", "") // it stays unsettled, as while a child runs it
+				if worker := a.loseLeases("batch", 2, "in a child"); !worker.Cmd.ProcessState.Success() {
+					a.Errorf("got %v, want success", worker.Cmd.ProcessState)
+				}
 			},
 			"a pending batch that was overtaken uses no attempt if the worker is cut off": func(a symfonyApp) {
 				a.server.API(a, "PATCH queues/batch/settings", map[string]any{"max_deliveries": 1})

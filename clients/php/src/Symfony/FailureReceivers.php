@@ -15,6 +15,9 @@ use Symfony\Contracts\Service\ServiceProviderInterface;
  */
 final class FailureReceivers implements ServiceProviderInterface
 {
+    /** @var array<string, object> by name. They have state, and a command may ask for one before each call */
+    private array $receivers = [];
+
     /** @param ServiceProviderInterface<mixed> $transports */
     public function __construct(private readonly ServiceProviderInterface $transports, private readonly bool $forRetry)
     {
@@ -23,7 +26,9 @@ final class FailureReceivers implements ServiceProviderInterface
     public function get(string $id): mixed
     {
         $transport = $this->transports->get($id);
-        return $transport instanceof Transport ? $transport->forCommand($this->forRetry) : $transport;
+        return $transport instanceof Transport
+            ? $this->receivers[$id] ??= $transport->forCommand($this->forRetry)
+            : $transport;
     }
 
     public function has(string $id): bool

@@ -16,7 +16,7 @@ use Symfony\Component\Messenger\Transport\Receiver\MessageCountAwareInterface;
 /**
  * A failure transport as messenger:failed:retry sees it.
  *
- * That command stops after one message unless its receiver is listable. It runs whatever all(1) and find() return, so
+ * That command stops after one message unless its receiver is listable. It runs whatever all() and find() return, so
  * these reserve the message: otherwise two commands, or a command and a worker, could both run it.
  *
  * @internal
@@ -41,16 +41,16 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     ) {
     }
 
-    /** Only shell completion asks for several messages. */
+    /** A run starts with a limit of 1, and may raise it after a skip. Shell completion and filters only list. */
     public function all(?int $limit = null): iterable
     {
-        return $limit === 1 ? $this->get() : $this->listing->all($limit);
+        return $limit === 1 || $this->offered !== null ? $this->get() : $this->listing->all($limit);
     }
 
     /** @return list<Envelope> empty only if every message was offered, because the command then reports success */
     public function get(int $fetchSize = 1): array
     {
-        if ($this->offered?->skipped) { // the command settles through another instance
+        if ($this->offered?->skipped) {
             $this->skipped[(int) $this->offered->copyId] = true;
         } else {
             $this->firstCopy ??= $this->offered?->copyId;
@@ -59,12 +59,16 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
         for ($attempt = 1;; $attempt++) {
             $envelope = $this->next($onlyRepeats);
             if ($envelope !== null) {
+                $this->offered = $envelope->last(DeliveryStamp::class);
                 return [$this->offer($envelope)];
             }
 
             $left = $onlyRepeats ? 0 : $this->getMessageCount();
             if ($left === 0) {
-                return $this->buried === [] ? [] : throw $this->undecodable();
+                $error = $this->buried === [] ? null : $this->undecodable();
+                $this->buried = $this->skipped = []; // the process may run the command again
+                $this->firstCopy = $this->offered = null;
+                return $error === null ? [] : throw $error;
             }
             if ($attempt === self::ATTEMPTS) {
                 throw new TransportException(
@@ -118,9 +122,9 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     }
 
     /**
-     * Reserves the next message that can be decoded, and has not failed again during this command. Such a repeat is
-     * last in its group. Groups take turns, and alternate with ungrouped messages, so only repeats are left once two
-     * deliveries in a row have both come up before. Skipped messages are passed over likewise, and come last.
+     * Reserves the next message that can be decoded, and that this command has not skipped or seen fail again. Such a
+     * repeat is last in its group. Groups take turns, and alternate with ungrouped messages, so only repeats are left
+     * once two deliveries in a row have both come up before. Those that an earlier command has skipped come last.
      */
     private function next(?bool &$onlyRepeats, bool $takeSkipped = false): ?Envelope
     {
@@ -151,14 +155,14 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     private function wasSkipped(Job $job, Envelope $envelope): bool
     {
         $leftGroup = $job->group === null && isset($envelope->last(QserverStamp::class)->group);
-        return isset($this->skipped[$job->id])
-            || ($leftGroup && RedeliveryStamp::getRetryCountFromEnvelope($envelope) === 0);
+        return $leftGroup && RedeliveryStamp::getRetryCountFromEnvelope($envelope) === 0;
     }
 
     /** Includes the repeats of other commands, or two of them would use up each other's retries. */
     private function isRepeat(Job $job, Envelope $envelope): bool
     {
-        return $job->id >= ($this->firstCopy ?? INF) && RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
+        return isset($this->skipped[$job->id])
+            || ($job->id >= ($this->firstCopy ?? INF) && RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0);
     }
 
     private function undecodable(): TransportException
@@ -174,7 +178,7 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     /** Prepares for the command's question, which may take any time and may be answered with Ctrl-C. */
     private function offer(Envelope $envelope): Envelope
     {
-        $delivery = $this->offered = $envelope->last(DeliveryStamp::class);
+        $delivery = $envelope->last(DeliveryStamp::class);
         $consumer = $delivery->consumer;
         $consumer->cancelTimeout($delivery->job);
         $consumer->onExit(static fn (Job $job, string $reason): bool => $job === $delivery->job && !$delivery->started

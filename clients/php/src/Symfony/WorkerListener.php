@@ -14,7 +14,7 @@ use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\EventListener\StopWorkerOnRestartSignalListener;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
 use Symfony\Component\Messenger\Exception\LogicException;
-use Symfony\Component\Messenger\Exception\TransportException;
+use Symfony\Component\Messenger\Exception\RuntimeException;
 use Symfony\Component\Messenger\Stamp\HandledStamp;
 use Symfony\Component\Messenger\Worker;
 use WeakReference;
@@ -259,13 +259,16 @@ final class WorkerListener implements EventSubscriberInterface
     public function checkBatches(): void
     {
         foreach ($this->deliveries as $key => [$stamp, $job, $consumer]) {
+            if ($stamp->get()?->inChild) { // an exception would stop no handler, and the others would run twice
+                return;
+            }
             if ($stamp->get()?->started && !$consumer->confirmLease($job)) {
                 unset($this->deliveries[$key]);
                 foreach ($this->deliveries as [, $other, $itsConsumer]) {
                     $itsConsumer->requeue($other);
                 }
                 $this->onStopped();
-                throw new TransportException(
+                throw new RuntimeException( // a cooldown strategy would catch a TransportException
                     "Message $job->id lost its lease in a pending batch, so the batch was released: "
                     . 'restart the worker.',
                 );
