@@ -9,7 +9,19 @@ use Symfony\Component\DependencyInjection\ContainerInterface;
 use Symfony\Component\DependencyInjection\Reference;
 use Symfony\Component\HttpKernel\Bundle\Bundle;
 
-/** Adds the Messenger transport for qserver:// and qservers:// DSNs. */
+/**
+ * Adds the Messenger transport for qserver:// and qservers:// DSNs.
+ *
+ * Check these uses of private or undocumented behavior against each release of Symfony. No public hook replaces them.
+ * - This class and the passes: the IDs, tags and argument positions of Messenger's and Lock's services.
+ * - TransportFactory: the option transport_name.
+ * - WorkerListener: Worker::$shouldStop, a direct call of the restart listener, and when a worker flushes a batch.
+ * - RetryListener extends Messenger's listener, and OutageListener must run before it.
+ * - Transport: a retry has a RedeliveryStamp above 0, and a failure transport's copy has one of 0.
+ * - Codec: a NoAutoAckStamp marks a pending batch, whose handler already has a HandledStamp.
+ * - DeliveryStamp: only --concurrency serializes it, and the worker then restores the original.
+ * - RetryReceiver and ListingReceiver: which methods the messenger:failed commands call, and in what order.
+ */
 final class QserverBundle extends Bundle
 {
     private const RESTART_LISTENER = 'messenger.listener.stop_worker_on_restart_signal_listener';
