@@ -65,13 +65,13 @@ func TestSymfonyExitsIfItCannotLogInForACopy(t *testing.T) {
 		c := &faultTrial{trial: parent}
 		c.users = c.authFile()
 		c.serve("-auth-file", c.users)
-		w := c.work(workerOptions{url: patientURL(withLogin("bob", "s3cret", c.server.Addr)), queues: []string{"jobs", "chained"}})
+		w := c.work(workerOptions{url: patientURL(withLogin("bob", "s3cret", c.server.Addr)), queues: []string{"chained", "--queues=jobs"}})
 		c.warmUp()
 		c.changePassword()
 		w.stopping = true
-		c.putRaw("chained", body)
+		c.putRaw("jobs", body)
 		c.await("the worker's exit", func() bool { return !w.Running() })
-		if dead := c.counts("chained").Dead; w.Cmd.ProcessState.Success() || dead != 1 {
+		if dead := c.counts("jobs").Dead; w.Cmd.ProcessState.Success() || dead != 1 {
 			c.Errorf("got %v and %d dead letters, want an error and the message", w.Cmd.ProcessState, dead)
 		}
 		if !strings.Contains(w.Output(), "authentication failed") {

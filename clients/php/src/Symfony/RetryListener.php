@@ -17,7 +17,7 @@ final class RetryListener extends SendFailedMessageForRetryListener
     public function onMessageFailed(WorkerMessageFailedEvent $event): void
     {
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
-        if (!$delivery?->consumer->dropsCopy($delivery->job)) {
+        if (!$delivery?->transport->dropsCopy($delivery) || !$delivery->consumer->foundCanceled($delivery->job)) {
             parent::onMessageFailed($event);
         }
     }
