@@ -31,21 +31,21 @@ final class LeaseWatchTest extends TestCase
         $ask = '$got[] = $job->isLost();';
         $later = '$skip = ($skip ?? 0) + 1000;' . $ask;
         $ack = '$consumer->ack($job);';
-        $drops = '$got[] = $consumer->dropsCopy($job);';
+        $canceled = '$got[] = $consumer->askCanceled($job);';
         $forget = '$down = $stopping = true;';
         $ready = '$got[] = $client->counts("jobs")->ready;';
         return [
             'canceled' => ["$later $cancel $ask $later", '[false,false,true]'],
-            'canceled before a copy' => ["$drops $cancel $drops", '[false,true]'],
-            'canceled before its ack' => ["$cancel $ack $drops", '[true]'],
-            'canceled and known to be lost' => ["$cancel $later $drops", '[true,true]'],
-            'canceled, which isLost() remembers' => ["$cancel $later $forget $drops", '[true,true]'],
-            'canceled, which an ack remembers' => ["$cancel $ack $forget $drops", '[true]'],
-            'lease ended before a copy' => ["$endLease $drops $later $drops", '[false,true,false]'],
-            'lease ended before its ack' => ["$endLease $ack $drops", '[false]'],
-            'acked twice' => ["$ack $ack $later $drops", '[false,false]'],
-            'acked ahead' => ['$consumer->ackAhead($job);' . "$later $drops", '[false,false]'],
-            'acked with a lost reply' => ['$lose = fn () => print "lost";' . "$ack $drops", 'lost[false]'],
+            'canceled, and asked' => ["$canceled $cancel $canceled", '[false,true]'],
+            'canceled before its ack' => ["$cancel $ack $canceled", '[true]'],
+            'canceled and known to be lost' => ["$cancel $later $canceled", '[true,true]'],
+            'canceled, which isLost() remembers' => ["$cancel $later $forget $canceled", '[true,true]'],
+            'canceled, which an ack remembers' => ["$cancel $ack $forget $canceled", '[true]'],
+            'lease ended, and asked' => ["$endLease $canceled $later $canceled", '[false,true,false]'],
+            'lease ended before its ack' => ["$endLease $ack $canceled", '[false]'],
+            'acked twice' => ["$ack $ack $later $canceled", '[false,false]'],
+            'acked ahead' => ['$consumer->ackAhead($job);' . "$later $canceled", '[false,false]'],
+            'acked with a lost reply' => ['$lose = fn () => print "lost";' . "$ack $canceled", 'lost[false]'],
             'short outage' => ["\$down = true; $later \$down = false; $ack $ready", '[false,0]'],
             'long outage that the lease survives' => [
                 "\$down = true; $later $later $later $later \$down = false; $ack $ready",
@@ -68,10 +68,10 @@ final class LeaseWatchTest extends TestCase
         $program = $this->php('$lease = 3;' . self::RESERVE . '
             $client->cancel("jobs", "k", running: true);
             $down = $stopping = true; // only for this process
-            for ($deadline = time() + 30; !$consumer->dropsCopy($job) && time() < $deadline;) {
+            for ($deadline = time() + 30; !$consumer->askCanceled($job) && time() < $deadline;) {
                 usleep(10_000);
             }
-            echo json_encode([$consumer->dropsCopy($job), $job->isLost(), $consumer->ack($job)]);
+            echo json_encode([$consumer->askCanceled($job), $job->isLost(), $consumer->ack($job)]);
         ');
         self::same($program->finish(), '[true,true,false]');
     }
