@@ -54,7 +54,7 @@ final class OutageTest extends TestCase
      *           ["no route", "08006", 5]
      *           ["no route", "57014", 5]
      *           ["read-only", "25006", 5]
-     *           ["read-only", "08006", null]
+     *           ["read-only", "57014", null]
      *           ["unknown", "25006", null]
      *           ["SQLSTATE[42501]: Insufficient privilege", "08006", null]
      */
@@ -62,6 +62,12 @@ final class OutageTest extends TestCase
     {
         $this->answer = $health;
         self::assertSame([$want, $want !== null], [$this->failJob(1, self::error($state)), $this->guard->isPaused()]);
+    }
+
+    public function testConnectionLostInAFailover(): void
+    {
+        $this->answer = 'read-only';
+        self::assertSame([5, false], [$this->failJob(1, self::error('08006')), $this->guard->isPaused()]);
     }
 
     public function testOwnFailureDuringAnOutage(): void

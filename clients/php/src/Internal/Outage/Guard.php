@@ -64,10 +64,12 @@ final class Guard
             return null;
         }
 
-        // An outage that has ended may still have hit the job, or have broken its connection.
+        // An outage that has ended may still have hit the job, or have broken its connection. So may a failover.
+        $isDemoted = static fn (Store $store): bool => $store->kind === $blame->store && $store->health === 'read-only';
         $isExcused = $this->findOutage($blame)
             || isset($this->recovered[$blame->store])
-            || ($blame->breaksConnection() && GiveBack::last($job)?->store === $blame->store);
+            || ($blame->breaksConnection()
+                && (GiveBack::last($job)?->store === $blame->store || array_filter($this->stores, $isDemoted) !== []));
         return $isExcused ? GiveBack::next($job, $inherited, $blame->store, $blame->summary) : null;
     }
 
