@@ -60,7 +60,7 @@ class PoolTest < Minitest::Test
     Addrinfo.define_singleton_method(:getaddrinfo, GETADDRINFO)
   end
 
-  def test_server_older_than_1_9_is_refused
+  def test_server_older_than_2_0_is_refused
     [false, true].each do |login|
       commands = []
       server = nil
@@ -69,18 +69,18 @@ class PoolTest < Minitest::Test
         promptly { connect(server, user: "ann", password: "s3cret", retry: 600).enqueue(queue, "job") }
       end
 
-      error = assert_raises(Qserver::RefusedError) { enqueue.call("VERSION 1.8.0") }
-      assert_equal "#{server}: the server runs qserver 1.8, but this package needs 1.9 or later: " \
+      error = assert_raises(Qserver::RefusedError) { enqueue.call("VERSION 1.9.0") }
+      assert_equal "#{server}: the server runs qserver 1.9, but this package needs 2.0 or later: " \
                    "upgrade the server first, as docs/upgrading.md describes", error.message
       assert_empty commands
-      ["VERSION 1.9.0", "VERSION 1.10.0", "VERSION 2.0.0", "VERSION devel", "ERROR", "a proxy"].each do |version|
+      ["VERSION 2.0.0", "VERSION 10.0.0", "VERSION devel", "ERROR", "a proxy"].each do |version|
         assert_equal 7, enqueue.call(version), version
       end
     end
   end
 
   def test_wrong_server_in_a_list_is_a_failed_host
-    { "END\r\nVERSION 1.8.0" => "qserver 1.8", "ERROR" => "not qserver" }.to_a.product([0, 1]) do |(refusal, reason), turn|
+    { "END\r\nVERSION 1.9.0" => "qserver 1.9", "ERROR" => "not qserver" }.to_a.product([0, 1]) do |(refusal, reason), turn|
       wrong, other = Array.new(2) do
         silent.tap do
           listener = @sockets.last
@@ -100,7 +100,7 @@ class PoolTest < Minitest::Test
   end
 
   def test_refused_connection_leaves_an_earlier_send_unknown
-    refusals = { "END\r\nVERSION 1.8.0" => "qserver 1.8", "ERROR" => "not qserver", "CLIENT_ERROR unauthenticated" => "authenticat" }
+    refusals = { "END\r\nVERSION 1.9.0" => "qserver 1.9", "ERROR" => "not qserver", "CLIENT_ERROR unauthenticated" => "authenticat" }
     failures = { nil => Qserver::UnavailableError, "SERVER_ERROR read-only" => Qserver::RefusedError }
     refusals.to_a.product(failures.to_a, [0, 1]) do |(refusal, reason), (failure, type), earlier_calls|
       producer = connect(silent, retry: 600)

@@ -114,12 +114,12 @@ module Qserver
       values
     end
 
-    # Refuses a server older than 1.9. Any other response passes, because a proxy may give its own.
+    # Refuses a server older than 2.0. Any other response passes, because a proxy may give its own.
     def check_version
       write("version\r\n")
-      old = read_line[/\AVERSION (1\.[0-8])\./, 1] or return
+      old = read_line[/\AVERSION (1\.\d+)\./, 1] or return
 
-      raise RefusedError, "the server runs qserver #{old}, but this package needs 1.9 or later: " \
+      raise RefusedError, "the server runs qserver #{old}, but this package needs 2.0 or later: " \
                           "upgrade the server first, as docs/upgrading.md describes"
     end
 

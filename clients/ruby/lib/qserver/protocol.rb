@@ -27,8 +27,6 @@ module Qserver
       /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
       /\ACLIENT_ERROR flush_all/ =>
         "a purge requires -allow-flush-all or, on a server with users, the maintain permission",
-      /\ACLIENT_ERROR unknown queue option/ =>
-        "the server is too old for this request: upgrade it to 2.0, as docs/upgrading.md describes",
       /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
       %r{\AHTTP/} => "is this qserver's memcached port?"
     }.freeze
