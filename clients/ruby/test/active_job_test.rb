@@ -55,6 +55,10 @@ class OrderedJob < ProbeJob
   def qserver_group_limit = :ordered
 end
 
+class PostponedJob < ProbeJob
+  self.enqueue_after_transaction_commit = ActiveJob::VERSION::MAJOR < 8 ? :always : true
+end
+
 class Basket < ActiveSupport::CurrentAttributes
   attribute :owner
 end
@@ -227,21 +231,23 @@ class ActiveJobTest < Minitest::Test
     retry_job: ->(job) { job.retry_job(wait: 0.01) },
     bulk: ->(job) { ActiveJob.perform_all_later(ProbeJob.new.set(queue: "elsewhere"), job) },
     transaction: ->(job) { Order.transaction { Order.create! && job.retry_job } },
+    rollback: ->(job) { Order.transaction { job.retry_job && raise(ActiveRecord::Rollback) } },
+    twice: ->(job) { Order.transaction { job.retry_job && raise(ProbeJob::Transient) } },
     thread: ->(job) { Thread.new { job.retry_job }.join && nil },
     unhandled: ->(job) { job.retry_job && raise(KeyError) }
   }.freeze
 
   def test_retry_keeps_its_id_and_its_place_in_an_ordered_group
-    configure(max_deliveries: 2) # a retry uses none of them
+    configure(max_deliveries: 1) # a retry uses none of them
     ids = RETRIES.keys.to_h { |how| [how, OrderedJob.new(how, "paid").set(queue: queue).enqueue.provider_job_id] }
     RETRIES.each_key { |how| OrderedJob.new(how, "shipped").set(queue: queue).enqueue }
     seen = Hash.new { |all, how| all[how] = [] }
     work(backoff: 0.001, until_only: :dead) do |running|
       how, step = running.arguments
       seen[how] << (step == "paid" ? running.provider_job_id : step)
-      RETRIES[how].call(running) if seen[how].size < (how == :unhandled ? 2 : 3)
+      RETRIES[how].call(running) if seen[how].size < 3
     end
-    assert_equal(ids.to_h { |how, id| [how, [*[id] * (how == :unhandled ? 2 : 3), "shipped"]] }, seen)
+    assert_equal(ids.to_h { |how, id| [how, [id, id, id, "shipped"]] }, seen)
   end
 
   def test_retry_waits_for_its_job_and_has_its_own_options
@@ -267,7 +273,6 @@ class ActiveJobTest < Minitest::Test
     assert_equal [{}, 2], [counts, client.counts("other.#{queue}")[:ready]]
   end
 
-  # The failed run keeps its message, so its retry needs another.
   def test_job_that_fails_after_it_has_enqueued_its_retry
     %w[raise timeout exit].each { |how| job(how).enqueue }
     work(timeout: 1) do |running|
@@ -276,7 +281,7 @@ class ActiveJobTest < Minitest::Test
       running.retry_job(wait: 1.hour)
       { "raise" => -> { raise KeyError }, "timeout" => -> { sleep }, "exit" => -> { Thread.exit } }.fetch(how).call
     end
-    assert_equal %w[exit next next next raise timeout], delayed_arguments
+    assert_equal %w[next next next], delayed_arguments
   end
 
   def test_job_that_is_interrupted_after_it_has_enqueued_its_retry
@@ -295,28 +300,61 @@ class ActiveJobTest < Minitest::Test
     assert_equal %w[a b], delayed_arguments
   end
 
-  def test_retry_of_a_job_that_is_canceled_or_loses_its_lease_before_it_returns
-    job("canceled", type: UniqueJob).enqueue
-    job("lost").enqueue
+  def test_retry_waits_for_no_commit
+    [ProbeJob, PostponedJob].product([queue, "#{queue}_other"]) { |type, target| job(target, type: type).enqueue }
     work do |running|
-      running.retry_job(wait: 1.hour)
-      next client.cancel(queue, running.concurrency_key, running: true) if running.is_a?(UniqueJob)
-
-      client.ack(Qserver::JobCopies.of(running).original)
+      Order.transaction { running.retry_job(queue: running.arguments.first, wait: 1.hour) && raise(ActiveRecord::Rollback) }
     end
-    assert_equal %w[lost], delayed_arguments
+    assert_equal [{ delayed: 2 }, 2], [counts, client.counts("#{queue}_other")[:delayed]]
   end
 
-  def test_retry_is_a_copy_if_the_server_lacks_retries_in_place
+  # The retry would skip the work that was rolled back.
+  def test_failed_transaction_repeats_the_job_as_it_was
+    job("old").enqueue
+    work do |running|
+      running.arguments = ["next"]
+      Order.transaction { running.retry_job(wait: 1.hour) && raise(KeyError) }
+    end
+    assert_equal [%w[old], 1], [delayed_arguments, failed_attempts]
+  end
+
+  def test_retry_of_a_canceled_job_is_dropped
+    job(type: UniqueJob).enqueue
+    work { |running| running.retry_job(wait: 1.hour) && client.cancel(queue, running.concurrency_key, running: true) }
+    assert_empty counts
+    assert_includes @log.string, ": canceled"
+  end
+
+  # A crash of the server releases the job too.
+  def test_lost_reservation_sends_no_copy
+    targets = [queue, "#{queue}_other"].each { |target| job(target).enqueue }
+    runs = []
+    work do |running|
+      target, = running.arguments
+      runs << [target, running.executions]
+      next if runs.count { _1.first == target } > 1
+
+      client.requeue(Qserver::JobCopies.of(running).original)
+      running.retry_job(queue: target, wait: 1.hour)
+    end
+    assert_equal targets.flat_map { [[_1, 1]] * 2 }, runs.sort
+    assert_equal [{}, 0], [counts, client.counts(targets.last)[:delayed]]
+  end
+
+  def test_refused_retry_is_no_copy
     id = job.enqueue.provider_job_id
     work do |running|
       own = Thread.current.thread_variable_get(:qserver_client)
-      own.define_singleton_method(:retry_in_place) { |*, **| raise Qserver::RefusedError, "unknown queue option" }
-      raise ProbeJob::Transient if running.executions == 1
-
+      own.define_singleton_method(:retry_in_place) { |*, **| raise Qserver::RefusedError, "disk full" }
       running.retry_job(wait: 1.hour)
     end
-    assert_equal [{ delayed: 1 }, 1, nil], [counts, failed_attempts, client.find_job(id, queue: queue)]
+    assert_equal([[id, "RetryRefused: disk full"]], messages("delayed").map { [_1["id"].to_s, _1["error"][/.*/]] })
+  end
+
+  def test_retry_keeps_the_group_of_its_message
+    id = client.enqueue(queue, JSON.generate(job(1, type: LimitedJob).serialize), group: "earlier")
+    work { |running| running.retry_job(wait: 1.hour) }
+    assert_equal([[id, "earlier"]], messages("delayed").map { _1.values_at("id", "group") })
   end
 
   def test_group_names

@@ -34,6 +34,10 @@ class BrokenOrder < Order
   after_commit { raise KeyError }
 end
 
+class BrokenRollback < Order
+  after_rollback { raise KeyError }
+end
+
 class Transient < StandardError; end
 class GivenUp < StandardError; end
 class Obsolete < StandardError; end
@@ -454,15 +458,27 @@ class BatchTest < Minitest::Test
   end
 
   def test_batch_is_canceled_while_a_members_retry_is_on_its_way
-    [->(job) { job.retry_job }, ->(job) { ActiveJob.perform_all_later(job) }].each do |send_retry|
-      in_jobs do |job|
-        own = Thread.current.thread_variable_get(:qserver_client)
-        own.stub(:extend_lease, ->(*) { client.cancel_batch(job.batch_id) }) { send_retry.call(job) }
-      end
-      enqueue { RowJob.perform_later }
-      assert_outcome(:on_failure, completed: 0, failed: 1)
-      assert_empty COMPLAINTS
+    in_jobs do |job|
+      own = Thread.current.thread_variable_get(:qserver_client)
+      cancel = -> { client.cancel_batch(job.batch_id) }
+      own.define_singleton_method(:extend_lease) { |*| singleton_class.remove_method(:extend_lease) && cancel.call.nil? }
+      job.retry_job(queue: queue)
     end
+    enqueue { RowJob.perform_later }
+    assert_outcome(:on_failure, completed: 0, failed: 1)
+    run_unique_job { nil }
+    assert_equal [0, []], [waiting, COMPLAINTS]
+  end
+
+  def test_failing_rollback_callback_sends_no_member
+    enqueue do
+      RowJob.perform_later
+      assert_raises(KeyError) do
+        Order.transaction { BrokenRollback.create! && unserved.perform_later && raise(ActiveRecord::Rollback) }
+      end
+    end
+    assert_equal 0, waiting
+    assert_outcome(:on_failure, completed: 1)
   end
 
   def test_block_that_cancels_its_batch
@@ -601,6 +617,7 @@ class BatchTest < Minitest::Test
       next seen << job.queue_adapter.stopping? unless job.is_a?(UniqueJob)
 
       cancel(job)
+      Qserver::JobCopies.of(job).canceled? # as the lease extender finds out
       job.retry_job(queue: queue)
       seen << job.queue_adapter.stopping?
       RowJob.perform_later
@@ -689,14 +706,6 @@ class BatchTest < Minitest::Test
     end
   end
 
-  def test_job_with_an_ended_lease_still_sends_its_retry
-    run_unique_job do |job|
-      client.bury(Qserver::JobCopies.of(job).original, "lease expired")
-      job.retry_job(queue: queue)
-    end
-    assert_equal 1, waiting
-  end
-
   def test_application_keeps_its_own_batch_methods
     helper = Class.new do
       prepend Qserver::BatchLink::Accessors
@@ -726,14 +735,5 @@ class BatchTest < Minitest::Test
     enqueue { RowJob.perform_later }
     assert_outcome(:on_success, completed: 1)
     assert_equal [1, 1], runs
-  end
-
-  def test_retry_is_sent_if_the_lease_cannot_be_checked
-    in_jobs do |job|
-      own = Thread.current.thread_variable_get(:qserver_client)
-      own.stub(:canceled?, ->(*) { raise Qserver::UnavailableError }) { job.retry_job(queue: queue) }
-    end
-    job = RowJob.perform_later
-    assert_equal job.job_id, JSON.parse(client.reserve(queue, wait: 120).body)["job_id"]
   end
 end

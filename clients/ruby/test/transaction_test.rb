@@ -195,6 +195,37 @@ class TransactionTest < Minitest::Test
     assert_equal %w[before after], take_arguments
   end
 
+  def test_failing_commit_callback_loses_no_job_that_rails_postpones
+    type = Class.new(PlainJob) { self.enqueue_after_transaction_commit = ActiveJob::VERSION::MAJOR < 8 ? :always : true }
+    assert_raises(KeyError) { Order.transaction { job("record", type: type).enqueue && BrokenOrder.create! } }
+    assert_raises(KeyError) do
+      Order.transaction { ActiveRecord.after_all_transactions_commit { raise KeyError } && job("block", type: type).enqueue }
+    end
+    assert_equal %w[record block], take_arguments
+  end
+
+  def test_failed_commit_drops_its_jobs
+    Order.lease_connection.execute("CREATE TABLE lines (order_id REFERENCES orders DEFERRABLE INITIALLY DEFERRED)")
+    ENQUEUES.each do |enqueue|
+      assert_raises(ActiveRecord::InvalidForeignKey) do
+        Order.transaction { enqueue.call(job("failed")).then { Order.lease_connection.execute("INSERT INTO lines VALUES (0)") } }
+      end
+      Order.transaction { enqueue.call(job("next")) }
+      assert_equal %w[next], take_arguments
+    end
+  end
+
+  # After a statement has failed, PostgreSQL answers COMMIT with a rollback, and Active Record reports a success.
+  def test_commit_that_postgresql_turns_into_a_rollback
+    driver = Order.lease_connection.raw_connection
+    driver.define_singleton_method(:transaction_status) { 3 }
+    Order.transaction { job.enqueue }
+    assert_empty counts
+    assert_includes @log.string, "was dropped"
+  ensure
+    driver.singleton_class.remove_method(:transaction_status)
+  end
+
   def test_refusal_raises_and_loses_no_other_job
     configure(max_items: 1)
     single, bulk, later = jobs = [job, job, job(queue: "#{queue}_later")]

@@ -20,7 +20,7 @@ module Qserver
                            :trigger, :on_start, :stores, :give_back, :started_at, :checked_error, :waits_for,
                            :copies, :batch_link) do
       # A job that has enqueued its own retry or continuation would enqueue another one after each give-back.
-      def can_give_back? = !give_back.next_delay.nil? && !copies&.stored?
+      def can_give_back? = !give_back.next_delay.nil? && !copies&.outlive_failure?
     end
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
@@ -181,7 +181,7 @@ module Qserver
     # A job that is given back does not count toward the supervisor's limits, because a new process might not even boot.
     def conclude(client, slot, job, error)
       @stores&.succeeded unless error || skipped?
-      return if job.reservation&.withheld_retry && send_retry(client, job, error)
+      return if job.reservation&.withheld_retry && end_with_retry(client, job, error)
       return super unless error && @stores
 
       execution = Thread.current.thread_variable_get(:qserver_execution) || unseen_execution(job)
@@ -196,45 +196,33 @@ module Qserver
       settle(client, job) { give_back(client, job, note, delay) }
     end
 
-    # Sends the job's WithheldRetry, and returns whether that has ended the delivery. A job with an unhandled error
-    # keeps its message, so its retry is a copy. It gets none in an ordered group, where that would follow later jobs.
-    def send_retry(client, job, error)
-      unhandled = error && !error.is_a?(HandledError)
-      return false if unhandled && job.group_limit == "ordered"
-
-      ended = (!unhandled && send_in_place(client, job, error)) || send_copy(client, job, error)
-      @supervised&.job_finished if ended
-      ended
-    ensure
-      job.reservation.withheld_retry = nil
-    end
-
-    # Returns false if the job needs a copy instead.
-    def send_in_place(client, job, error)
-      reason = error ? describe(error.cause || error) : ""
-      sent = retrying("cannot report its result", job, grace: @lease) do
-        job.reservation.withheld_retry.send_in_place(client, reason)
-      end
-      log("#{label(job)}: stopping without having sent its retry, the job may run again") if sent.nil?
-      sent != false
-    end
-
-    # Returns false if the copy is stored. Otherwise it releases the job, which must get no ack.
-    def send_copy(client, job, error)
+    # Sends the job's WithheldRetry, and returns whether that has ended the delivery. It drops the retry instead if the
+    # job must become a dead letter, or repeat a transaction or an enqueue that has failed.
+    def end_with_retry(client, job, error)
       withheld = job.reservation.withheld_retry
-      log("#{label(job)}: its retry needs a new message, so it loses its place") if job.group_limit == "ordered"
-      return false if withheld.send_copy
+      job.reservation.withheld_retry = nil
+      unhandled = error && !error.is_a?(HandledError)
+      refusal = Thread.current.thread_variable_get(:qserver_execution)&.refusal
+      if unhandled && (error.is_a?(PermanentError) || withheld.in_transaction? || refusal)
+        JobCopies.drop(withheld.snapshot.job, "it has failed since")
+        return false
+      end
 
-      settle(client, job) { client.requeue(job) }
+      log("#{label(job)} failed after it had enqueued its retry: #{describe(error, 1)}") if unhandled
+      @supervised&.job_finished
+      send_retry(client, job, withheld, unhandled ? error : error&.cause || error)
       true
-    rescue StandardError => e
-      ErrorReport.call(e, queue: job.queue, message_id: job.id)
-      refused = withheld.refused(e)
-      wrapped = error.is_a?(HandledError) || error.is_a?(PermanentError)
-      refused.job_error = wrapped ? error.cause : error
+    end
+
+    def send_retry(client, job, withheld, error)
+      reason = error ? describe(error) : ""
+      settle(client, job) { withheld.replace(client, job, reason, @lease) }
+    rescue WithheldRetry::Refused => e
+      ErrorReport.call(e.cause, queue: job.queue, message_id: job.id)
+      refused = RefusedRetry.new(withheld.snapshot.job, e.cause, due: withheld.snapshot.due)
+      refused.job_error = error
       replace_retry(client, job, refused)
-      check_login if e.is_a?(AuthenticationError)
-      true
+      check_login if e.cause.is_a?(AuthenticationError)
     end
 
     # RetryLater is an ordinary exception here. ActiveJob has already logged and reported it as a failure, and retry_on

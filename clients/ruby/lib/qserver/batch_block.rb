@@ -5,8 +5,9 @@ module Qserver
   # database transaction. If the batch is left with only some of those jobs, it is aborted.
   class BatchBlock
     SIZE = 1000 # jobs that are sent together
-    # serialize is a proc that returns the snapshot, for a job whose records had no ID yet.
-    Entry = Struct.new(:job, :snapshot, :serialize)
+    # serialize is a proc that returns the snapshot, for a job whose records had no ID yet. states are those of its
+    # transactions, because Active Record skips after_rollback once a record's callback has raised.
+    Entry = Struct.new(:job, :snapshot, :serialize, :states)
     private_constant :SIZE, :Entry
 
     # Jobs are claimed before they reach the adapter, because they may have another one, or Rails may postpone them.
@@ -57,7 +58,6 @@ module Qserver
       @link = BatchLink.new(batch, member: true, block: self)
       @masking = ArgumentMasking.new
       @entries = []
-      @rolled_back = {}.compare_by_identity # jobs
       @incomplete = false
       @stored = false # or possibly stored
       @ended = false
@@ -91,7 +91,6 @@ module Qserver
       @link.attach(job)
 
       job.class.singleton_class.prepend(NoPostponement) if job.class.enqueue_after_transaction_commit
-      transactions.each { |transaction| transaction.after_rollback { @incomplete = @rolled_back[job] = true } }
     end
 
     # The block receives an ArgumentMasking, and returns the job's snapshot.
@@ -100,7 +99,7 @@ module Qserver
 
       noting_failure do
         flush if flush_due? && transactions.empty?
-        @entries << Entry.new(job, early_snapshot(serialize), serialize)
+        @entries << Entry.new(job, early_snapshot(serialize), serialize, transactions.map(&:state))
         job.successfully_enqueued = true
       end
     end
@@ -138,7 +137,8 @@ module Qserver
     end
 
     def flush
-      dropped, @entries = @entries.partition { |entry| @rolled_back.key?(entry.job) }
+      dropped, @entries = @entries.partition { |entry| entry.states.any? { _1.rolledback? || _1.invalidated? } }
+      @incomplete = true if dropped.any?
       dropped.each { |entry| drop(entry.job) }
       @entries.each { |entry| entry.snapshot ||= entry.serialize.call(@masking) }
 

@@ -180,8 +180,8 @@ module Qserver
       release(position, "ms", job, "fail", delay, body: Protocol.reason(reason))
     end
 
-    # Releases the job with a new body and no used attempts, and records the error as a failure unless it is empty. A
-    # server before 2.0 refuses that. It is for WithheldRetry.
+    # Releases the job with a new body and no used attempts, and records the error as a failure unless it is empty. It
+    # is for WithheldRetry.
     def retry_in_place(job, body, error:, delay:, priority:) # :nodoc:
       reason = Protocol.reason(error).b
       options = [Protocol.option("error", reason.bytesize), Protocol.option("pri", priority)]

@@ -9,6 +9,9 @@ module Qserver
   # jobs. It still notifies every record, so the hook joins the transactions as a record. It joins last, because a job
   # may depend on the other records' commit callbacks: Active Storage uploads its files there.
   class CommitHook
+    PQTRANS_INERROR = 3
+    private_constant :PQTRANS_INERROR
+
     # Notes which job classes opt out. Rails' own default is the same value, and other adapters depend on it.
     module OptOut
       def enqueue_after_transaction_commit=(setting)
@@ -17,6 +20,28 @@ module Qserver
         waits = [true, :default].include?(configured&.enqueue_after_transaction_commit)
         self.qserver_sends_at_once = [false, :never].include?(setting) && !waits
         super
+      end
+    end
+
+    # Rails postpones the enqueue of a class that asks for it, before the adapter sees the job. It would lose the job if
+    # a commit callback raised, and the running job's own retry in a rollback.
+    module Postponement
+      private
+
+      def raw_enqueue
+        setting = self.class.enqueue_after_transaction_commit
+        return super unless setting && queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter)
+        return ActiveJob::Enqueuing.instance_method(:raw_enqueue).bind_call(self) if JobCopies.of(self)
+
+        postpones = setting == :always || (setting == true && ActiveJob::VERSION::MAJOR >= 8)
+        return super unless postpones && CommitHook.defers?(self)
+
+        self.successfully_enqueued = true
+        options = [scheduled_at, queue_name, priority] # retry_job restores them
+        CommitHook.new do
+          self.scheduled_at, self.queue_name, self.priority = options
+          super()
+        end
       end
     end
 
@@ -36,7 +61,7 @@ module Qserver
       transactions = ::ActiveRecord.all_open_transactions
       @open = transactions.size
       transactions.each do |transaction|
-        transaction.before_commit { transaction.connection.add_transaction_record(self) }
+        transaction.before_commit { join(transaction.connection) }
         transaction.after_rollback { rolledback! }
       end
 
@@ -60,10 +85,22 @@ module Qserver
     end
 
     def trigger_transactional_callbacks? = false
+
+    private
+
+    # After a statement has failed, PostgreSQL answers COMMIT with a rollback, which Active Record takes for a success.
+    # raw_connection would disable lazy transactions.
+    def join(connection)
+      failed = connection.instance_variable_get(:@raw_connection).try(:transaction_status) == PQTRANS_INERROR
+      failed ? rolledback! : connection.add_transaction_record(self)
+    end
   end
 end
 
 ActiveSupport.on_load(:active_job) do
   class_attribute :qserver_sends_at_once, instance_accessor: false, instance_predicate: false
-  singleton_class.prepend(Qserver::CommitHook::OptOut) if respond_to?(:enqueue_after_transaction_commit=)
+  next unless respond_to?(:enqueue_after_transaction_commit=)
+
+  singleton_class.prepend(Qserver::CommitHook::OptOut)
+  prepend Qserver::CommitHook::Postponement
 end

@@ -2,8 +2,8 @@
 
 require "concurrent/map"
 require "digest/sha2"
+require_relative "error_report"
 require_relative "errors"
-require_relative "protocol"
 require_relative "uniqueness_lock"
 require_relative "withheld_retry"
 
@@ -25,6 +25,13 @@ module Qserver
 
     # Reports whether this thread runs a job that has lost its reservation.
     def self.original_lost? = !!Thread.current.thread_variable_get(:qserver_execution)&.copies&.original&.lost?
+
+    def self.drop(copy, reason = "it was canceled, or its lease has ended")
+      copy.logger&.info("qserver: #{copy.class} #{copy.job_id} was not enqueued again: #{reason}")
+      UniquenessLock.release_unsent(copy)
+    rescue StandardError => e
+      ErrorReport.call(e) # the lock expires by itself
+    end
 
     attr_reader :original
 
@@ -48,24 +55,27 @@ module Qserver
       RUNNING.delete(@key)
     end
 
-    # Leaves the job's first retry into its own queue and group to the worker, and returns whether it did. url is that
-    # of the adapter. The other arguments are those of WithheldRetry.
-    def withhold(snapshot, url, &store)
-      return false unless same_place?(snapshot, url)
-
+    # Leaves a WithheldRetry to the worker, and returns whether it did. It replaces the run's earlier retry, unless it
+    # has other arguments, which make it a new job.
+    def withhold(withheld)
       @mutex.synchronize do
-        return false if @returned || original.reservation.withheld_retry
+        return false if @returned || (withheld_retry && withheld_retry.arguments != withheld.arguments)
 
-        original.reservation.withheld_retry = WithheldRetry.new(self, snapshot, &store)
+        original.reservation.withheld_retry = withheld
       end
       true
+    end
+
+    # url is that of the retry's adapter.
+    def same_queue?(queue, url)
+      queue == original.queue && url.hosts.sort == @client.url.hosts.sort && url.prefix == @client.url.prefix
     end
 
     # Asks the server whether the reservation has ended. It is false without an answer, and once the worker may have
     # ended the reservation itself.
     def lost?
-      @client.extend_lease(original, @lease) unless finished? || original.lost?
-      original.lost? && !finished?
+      @client.extend_lease(original, @lease) unless @returned || original.lost?
+      original.lost? && !@returned
     rescue Error
       false
     end
@@ -82,19 +92,13 @@ module Qserver
       Thread.current.status == "aborting" && equal?(Thread.current.thread_variable_get(:qserver_execution)&.copies)
     end
 
-    # If the reservation is merely missing, the copy may be all that remains of the job. A batch, however, accounts for
-    # the original, so a member's copy would count twice or join a later batch.
+    # A job that has lost its reservation is delivered again, or was canceled.
     def drop?(copy)
       note_attempt
-      return false unless original.batch ? lost? : canceled?
+      return false unless lost?
 
-      drop(copy, original.reservation&.canceled? ? "it was canceled" : "it was canceled, or its lease has ended")
+      JobCopies.drop(copy)
       true
-    end
-
-    def drop(copy, reason)
-      copy.logger&.info("qserver: #{copy.class} #{copy.job_id} was not enqueued again: #{reason}")
-      UniquenessLock.release_unsent(copy)
     end
 
     # Returns a dedup ID that the next delivery repeats, in case this one ends between the copy and the ack. A
@@ -107,19 +111,13 @@ module Qserver
     def note_attempt = @attempted = true
     def attempted? = !!@attempted
     def note_stored = @stored = true
-    def stored? = !!@stored
+    def stored? = !!(@stored || withheld_retry)
+
+    # Reports whether a copy runs even if the job now fails. A retry in a transaction may depend on what is rolled back.
+    def outlive_failure? = !!@stored || withheld_retry&.in_transaction? == false
 
     private
 
-    def finished? = @returned && !original.reservation.withheld_retry
-
-    # A retry that names no group keeps the one that another producer has given its message.
-    def same_place?(snapshot, url)
-      return false unless url.hosts.sort == @client.url.hosts.sort && url.prefix == @client.url.prefix
-      return false if snapshot.queue != original.queue || snapshot.grouping[:unique]
-
-      groups = [snapshot.grouping[:group], original.group].map { |name| name && Protocol.name_option("group", name) }
-      groups.first.nil? || groups.first == groups.last
-    end
+    def withheld_retry = original.reservation.withheld_retry
   end
 end

@@ -1,39 +1,57 @@
 # frozen_string_literal: true
 
+require "json"
 require_relative "errors"
-require_relative "refused_retry"
 
 module Qserver
-  # A retry that a running ActiveJob job has enqueued. It is withheld until the job has returned, so that the two never
-  # overlap. ActiveJobWorker then sends it instead of the ack, which keeps the message's ID, key and place in its group.
+  # A retry that a running ActiveJob job has enqueued. It is withheld until the job has ended, so that the two never
+  # overlap. ActiveJobWorker then sends it instead of the ack.
   class WithheldRetry
-    # snapshot is that of QserverAdapter. The block stores it as a new message, and returns as Client#enqueue does.
-    def initialize(copies, snapshot, &store)
-      @copies = copies
+    # Its cause has kept the retry from being stored.
+    class Refused < StandardError; end
+
+    # That of QserverAdapter.
+    attr_reader :snapshot
+
+    # A retry into another queue has a block, which stores it there. Any other rewrites the job's message.
+    def initialize(snapshot, in_transaction:, &move)
       @snapshot = snapshot
-      @store = store
+      @in_transaction = in_transaction
+      @move = move
     end
 
-    # Makes the original message the retry. error is empty unless the job has failed. Returns false if the server
-    # refuses, as one before 2.0 does, or if the reservation has ended.
-    def send_in_place(client, error)
-      delay = @snapshot.due.to_f - Time.now.to_f
-      client.retry_in_place(@copies.original, @snapshot.body, error: error, delay: (delay if delay.positive?),
-                                                              priority: @snapshot.priority)
+    def in_transaction? = @in_transaction
+    def arguments = JSON.parse(snapshot.body)["arguments"]
+
+    # Puts the retry in the job's place, and may be repeated. reason is empty unless the job has failed. Returns false
+    # if the reservation is lost. The server then delivers the job again, unless it was canceled.
+    def replace(client, job, reason, lease)
+      replaced = @move ? move(client, job, reason, lease) : rewrite(client, job, reason)
+      JobCopies.drop(snapshot.job) unless replaced || @stored
+      replaced
+    end
+
+    private
+
+    def rewrite(client, job, reason)
+      delay = snapshot.due.to_f - Time.now.to_f
+      client.retry_in_place(job, snapshot.body, error: reason, delay: (delay if delay.positive?),
+                                                priority: snapshot.priority)
     rescue RefusedError
-      false
+      raise Refused
     end
 
-    # Enqueues the retry as a new message, or raises. Returns false if it is dropped, as after a cancellation.
-    def send_copy
-      return false if @copies.drop?(@snapshot.job)
-      return true unless @store.call == false
+    def move(client, job, reason, lease)
+      return false unless @stored || client.extend_lease(job, lease)
 
-      @copies.drop(@snapshot.job, "its batch was canceled")
-      false
+      @stored ||= store
+      reason.empty? ? client.ack(job) : client.ack_failed(job, reason)
     end
 
-    # Returns the RefusedRetry for an error of send_copy.
-    def refused(refusal) = RefusedRetry.new(@snapshot.job, refusal, due: @snapshot.due)
+    def store
+      @move.call != false
+    rescue StandardError
+      raise Refused
+    end
   end
 end

@@ -120,14 +120,28 @@ module ActiveJob
         client
       end
 
-      # Hands the job to the block of its batch, or drops it if it is the copy of a lost job. Returns false otherwise.
+      # Hands the job to the worker if it is the running job's retry, or to the block of its batch. It drops the copy of
+      # a lost job. Returns false otherwise.
       def divert(job, timestamp)
-        return true if Qserver::JobCopies.of(job)&.drop?(job)
+        copies = Qserver::JobCopies.of(job)
+        return true if copies && (withhold(copies, job, timestamp) || copies.drop?(job))
 
         # Some gems call the adapter directly, so that no block has claimed their job.
         Qserver::BatchBlock.current&.claim(job) if defined?(Qserver::BatchBlock) && !Qserver::BatchLink.of(job)&.block
         block = Qserver::BatchLink.of(job)&.block or return false
         block.add(job) { |masking| snapshot(job, timestamp, masking: masking) }
+        true
+      end
+
+      def withhold(copies, job, timestamp)
+        taken = snapshot(job, timestamp)
+        in_place = copies.same_queue?(taken.queue, client.url)
+        taken.priority = [taken.priority, MAX_GROUP_PRIORITY].min if in_place && copies.original.group
+        move = -> { store(taken) } unless in_place
+        withheld = Qserver::WithheldRetry.new(taken, in_transaction: Qserver::CommitHook.defers?(job), &move)
+        return false unless copies.withhold(withheld)
+
+        job.try(:successfully_enqueued=, true)
         true
       end
 
@@ -203,30 +217,14 @@ module ActiveJob
         job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{error.message}")
       end
 
-      def store(snapshot) = withhold(snapshot) || send_one(snapshot)
-
-      def store_all(snapshots)
-        ids = snapshots.map { |snapshot| withhold(snapshot) }
-        results = send_all(snapshots.reject.with_index { |_, index| ids[index] })
-        ids.map { |id| id || results.shift }
-      end
-
-      # Returns the ID of the running job's message if that will become this retry, and otherwise nil.
-      def withhold(snapshot)
-        copies = Qserver::JobCopies.of(snapshot.job) or return
-        in_place = snapshot.dup
-        in_place.priority = [snapshot.priority, MAX_GROUP_PRIORITY].min if copies.original.group
-        copies.original.id if copies.withhold(in_place, client.url) { send_one(snapshot) }
-      end
-
-      def send_one(snapshot)
+      def store(snapshot)
         fields = message(snapshot)
         client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body))
       rescue Qserver::Error => e
         late_copy?(snapshot, e) ? false : raise
       end
 
-      def send_all(snapshots)
+      def store_all(snapshots)
         client.enqueue_all(snapshots.map { |snapshot| message(snapshot) })
       rescue Qserver::BulkError => e
         e.results.zip(snapshots).map { |result, snapshot| late_copy?(snapshot, result) ? false : result }
@@ -276,7 +274,7 @@ module ActiveJob
         if id != false
           copies&.note_stored
         elsif copies&.original&.batch
-          copies.drop(job, "its batch was canceled")
+          Qserver::JobCopies.drop(job, "its batch was canceled")
         else
           log_duplicate(job)
         end
