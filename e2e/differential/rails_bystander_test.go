@@ -26,8 +26,7 @@ func TestBystandersOfRails(t *testing.T) {
 		railsFalseAlarm("dropped tenant schema", "DroppedSchemaJob", 1, ""),
 		railsFalseAlarm("removed pool", "RemovedPoolJob", 1, ""),
 		railsFalseAlarm("computing threads", "ComputingJob", 4, ""),
-		railsFalseAlarm("no spare connection", "BystanderJob", 1, "ALTER ROLE app CONNECTION LIMIT 1"),
-		railsFalseAlarm("disabled login", "DisabledLoginJob", 1, railsDisableLogin),
+		railsFalseAlarm("own failure beside a refused login", "DisabledLoginJob", 1, railsDisableLogin),
 		railsFalseAlarm("renewed login", "RenewedLoginJob", 1, "CREATE ROLE renewed LOGIN IN ROLE app; "+railsDisableLogin),
 		falseAlarm{
 			name: "full cache", store: redisStore, queue: "default",

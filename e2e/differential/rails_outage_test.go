@@ -43,7 +43,6 @@ func TestRailsWithoutOutage(t *testing.T) {
 		minDead, maxDead int
 	}{
 		{"read-only by design", "OutageJob", "SET default_transaction_read_only = on", 12, 12},
-		{"no spare connection", "MissingTableJob", "CONNECTION LIMIT 3", 12, 12},
 		{"stale connection", "DemotingJob", "LOGIN", 1, railsOutageThreads},
 	} {
 		t.Run(test.name, func(t *testing.T) {

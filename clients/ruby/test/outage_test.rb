@@ -22,11 +22,10 @@ end
 
 # Lets the worker's check find in SQLite what only a database server can do.
 module FakeDatabase
-  mattr_accessor :read_only, :on_connect, :answers, :fooled
+  mattr_accessor :read_only, :on_connect
 
   def connect(config) = super.tap { FakeDatabase.on_connect&.call(config.configuration_hash) }
-  def pooled_refusal = FakeDatabase.fooled ? "the check is wrong" : super
-  def read_only?(_) = FakeDatabase.read_only.tap { |answer| FakeDatabase.answers << answer }
+  def read_only?(_) = FakeDatabase.read_only
 
   Qserver.const_get(:DatabaseStore).prepend(self)
 end
@@ -61,7 +60,9 @@ module PG
 end
 
 module Redlock
-  class LockAcquisitionError < StandardError; end
+  class LockAcquisitionError < StandardError
+    attr_accessor :errors
+  end
 end
 
 # Answers every SET with its reply, rejects the password "wrong", and answers anything else with OK. Without a reply, it hangs up.
@@ -98,8 +99,7 @@ class OutageTest < Minitest::Test
   def setup
     ActiveJob::Base.logger = ActiveSupport::TaggedLogging.new(Logger.new(@log = StringIO.new))
     StoreJob.hooks = []
-    FakeDatabase.read_only = FakeDatabase.on_connect = FakeDatabase.fooled = nil
-    FakeDatabase.answers = []
+    FakeDatabase.read_only = FakeDatabase.on_connect = nil
     ShortDelays.delays = []
     ShortDelays.passes = []
     ShortDelays.scale = 0.002
@@ -118,8 +118,6 @@ class OutageTest < Minitest::Test
     ActiveRecord::Base.establish_connection(@booted)
     CONFIG.wait_for_stores = true
     ENV.delete("REDIS_URL")
-    Qserver.const_get(:RedisStore)::LATEST.clear
-    Qserver.const_get(:RedisStore)::USED.clear # a later test's worker must not check the default address
   end
 
   def start(queues = queue, **options)
@@ -156,9 +154,9 @@ class OutageTest < Minitest::Test
   end
 
   # Stores a job as if another process had given it back, by default just now.
-  def forge_note(number, *arguments, store: "database", age: 0, earlier: nil, **options)
+  def forge_note(number, *arguments, store: "database", summary: "refused", age: 0, earlier: nil, **options)
     client.enqueue(queue, JSON.generate(StoreJob.new(*arguments).serialize), **options)
-    note = [*earlier, "waiting for #{store}: refused", "give-back #{number} at #{Time.now.to_i - age}"].join("\n")
+    note = [*earlier, "waiting for #{store}: #{summary}", "give-back #{number} at #{Time.now.to_i - age}"].join("\n")
     client.send(:requeue_with_error, client.reserve(queue), note, 1)
     ShortDelays.delays.clear
   end
@@ -187,35 +185,44 @@ class OutageTest < Minitest::Test
                  @log.string.scan(/the database (?:does not accept writes|accepts writes again)/)
   end
 
+  # Hangs in the database's client.
+  def freeze_query = ActiveRecord::ConnectionAdapters::ConnectionPool::Queue.new.poll(600)
+
   def test_timeout_during_an_outage_and_stop_during_the_wait
-    StoreJob.action = lambda do |_|
-      Order.first
-    rescue ActiveRecord::ActiveRecordError, SQLite3::Exception
-      sleep
-    end
-    enqueue
+    StoreJob.action = ->(_) { freeze_query }
+    client.enqueue(queue, JSON.generate(StoreJob.new.serialize.merge("executions" => 1)))
+    ShortDelays.scale = 100
     break_database
-    start(timeout: 0.5)
+    start(timeout: 1)
     await_wait
     stop
-    assert_includes [{ ready: 1 }, { delayed: 1 }], counts
+    assert_equal [{ delayed: 1 }, [5]], [counts, ShortDelays.delays]
   end
 
-  def test_retry_that_times_out_starts_at_the_first_give_back
-    StoreJob.action = ->(_) { sleep }
-    client.enqueue(queue, JSON.generate(StoreJob.new.serialize.merge("executions" => 1)))
-    FakeDatabase.on_connect = proc { raise "connection refused" }
-    ActiveRecord::Base.connection_pool.stub(:with_connection, proc { raise "connection refused" }) do
-      start(timeout: 0.1)
-      await("the give-back") { ShortDelays.delays.any? }
-    end
-    assert_equal 5, ShortDelays.delays.first
+  def test_job_that_fails_for_its_own_reason_during_an_outage
+    StoreJob.action = ->(job) { raise (@runs << job.arguments.first).last.constantize }
+    errors = %w[RangeError Errno::ECONNREFUSED Net::ReadTimeout ActiveRecord::RecordNotUnique].each { enqueue(_1) }
+    checks = 0
+    FakeDatabase.on_connect = proc { raise "refused #{checks += 1} times" }
+    start
+    assert_dead_without_a_wait(3)
+    assert_equal [errors, 0], [@runs, checks]
+  end
+
+  def test_discarded_job_whose_handler_meets_an_outage_runs_once
+    configure(max_deliveries: 5, backoff: "fixed:1ms")
+    StoreJob.action = ->(_) { (@runs << :ran) && raise(RangeError) }
+    StoreJob.hooks.define_singleton_method(:<<) { |_| Order.first }
+    enqueue
+    break_database
+    start
+    assert_dead_without_a_wait
+    assert_equal [:ran], @runs
   end
 
   def test_slow_check_does_not_count_toward_the_timeout_of_a_waiting_job
     StoreJob.action = ->(_) { @runs << :ran }
     forge_note(5)
-    FakeDatabase.fooled = true
     FakeDatabase.on_connect = proc { sleep(0.3) && raise("no answer") }
     start(timeout: 0.1)
     await("the job") { ShortDelays.passes.any? || counts[:dead] }
@@ -231,7 +238,7 @@ class OutageTest < Minitest::Test
       @started = true
       enqueue(@order)
       await_log("accepts writes again")
-      raise RangeError
+      raise RangeError, cause: ActiveRecord::ConnectionFailed.new
     end
     enqueue
     break_database
@@ -274,23 +281,12 @@ class OutageTest < Minitest::Test
 
   def test_database_that_was_always_read_only
     FakeDatabase.read_only = true
-    StoreJob.action = ->(_) { raise IOError }
+    StoreJob.action = ->(_) { raise ActiveRecord::StatementTimeout }
     enqueue
     start
     assert_dead_without_a_wait
 
     StoreJob.action = ->(_) { raise PG::ReadOnlySqlTransaction }
-    enqueue
-    await_wait
-  end
-
-  def test_database_that_becomes_read_only_before_the_first_failure
-    FakeDatabase.read_only = false
-    StoreJob.action = ->(_) { raise IOError }
-    start
-    await("the first check") { !FakeDatabase.answers.empty? }
-
-    FakeDatabase.read_only = true
     enqueue
     await_wait
   end
@@ -307,34 +303,15 @@ class OutageTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
   end
 
-  def test_worker_that_holds_the_last_connection
-    ActiveRecord::Base.connection_pool.disconnect!
-    FakeDatabase.on_connect = proc { raise "too many connections" if Order.connection_pool.connections.any? }
-    StoreJob.action = ->(_) { raise IOError if Order.first }
-    enqueue
-    start
-    assert_dead_without_a_wait
-  end
-
-  def test_new_password_leaves_the_open_connections_alone
-    FakeDatabase.on_connect = proc { raise "password authentication failed" }
-    connections = Order.connection_pool.tap(&:release_connection).connections
-    StoreJob.action = ->(_) { raise IOError if Order.first }
-    enqueue
-    start
-    assert_dead_without_a_wait
-    assert_empty connections - Order.connection_pool.connections
-  end
-
   def test_login_that_is_renewed_in_the_running_worker
-    StoreJob.action = lambda do |job|
+    StoreJob.action = lambda do |_|
       ActiveRecord::Base.establish_connection(@booted.configuration_hash.merge(username: "renewed"))
-      FakeDatabase.on_connect = ->(settings) { raise "no such role" unless settings[:username] == "renewed" }
-      raise job.arguments.first.constantize
+      FakeDatabase.on_connect = ->(settings) { raise ActiveRecord::DatabaseConnectionError unless settings[:username] == "renewed" }
+      raise ActiveRecord::ConnectionTimeoutError
     end
-    %w[IOError ActiveRecord::ConnectionTimeoutError].each { |error| enqueue(error) }
+    enqueue
     start
-    assert_dead_without_a_wait(2)
+    assert_dead_without_a_wait
   end
 
   def test_job_that_switches_to_a_disabled_login
@@ -348,55 +325,23 @@ class OutageTest < Minitest::Test
     assert_dead_without_a_wait
   end
 
-  def test_waiting_job_runs_while_the_workers_connections_fill_the_limit
-    FakeDatabase.on_connect = proc { raise "too many connections" }
-    Order.connection_pool.release_connection
-    StoreJob.action = ->(_) { @runs << :ran }
-    forge_note(5)
-    start
-    await("the job") { ShortDelays.passes.any? || @runs.any? }
-    assert_empty ShortDelays.passes
-  end
-
   # Yields a watch of its own, and a Proc that makes a fresh note.
   def with_watch
     watch = Qserver.const_get(:StoreWatch).new(Class.new { def announce(_) = nil; def withdraw = nil }.new) {}
-    yield watch, ->(store, suffix = "") do
-      Qserver.const_get(:GiveBack).new("waiting for #{store}: refused\ngive-back 5 at #{Time.now.to_i}#{suffix}")
+    yield watch, ->(store, summary = "refused") do
+      Qserver.const_get(:GiveBack).new("waiting for #{store}: #{summary}\ngive-back 5 at #{Time.now.to_i}")
     end
   ensure
     watch&.close
   end
 
-  def test_primary_that_is_only_a_placeholder
-    missing = ActiveRecord::NoDatabaseError.new("database #{DATABASE} does not exist")
-    FakeDatabase.on_connect = ->(settings) { raise missing if settings[:database] == DATABASE }
-    Order.connection_pool.disconnect!
-    handler = ActiveRecord::Base.connection_handler
-    handler.establish_connection({ adapter: "sqlite3", database: "#{SCRATCH}/tenant.db" }, owner_name: "Tenant")
-           .with_connection(&:verify!)
-
-    with_watch do |watch, note|
-      assert_nil watch.outage(IOError.new, Qserver::Backoff.now)
-      refute watch.pass_over?(note.call("database"))
-      assert_equal "database", watch.outage(missing, Qserver::Backoff.now), "a job that asks for the primary"
-    end
-  ensure
-    handler.remove_connection_pool("Tenant")
-  end
-
-  def test_note_that_expects_writes_speaks_only_for_its_job
+  def test_read_only_database_holds_up_only_refused_writes
     FakeDatabase.read_only = true
     with_watch do |watch, note|
-      assert watch.pass_over?(note.call("database"))
-      refute watch.pass_over?(note.call("database", " for reads"))
-
-      assert_equal "database", watch.outage(IOError.new, Qserver::Backoff.now, note.call("database"))
-      refute_predicate watch, :paused?
-      assert_nil watch.outage(IOError.new, Qserver::Backoff.now)
-
-      assert_equal "database", watch.outage(PG::ReadOnlySqlTransaction.new, Qserver::Backoff.now)
-      assert watch.pass_over?(note.call("database", " for reads")), "after a refused write"
+      assert watch.outage(PG::ReadOnlySqlTransaction.new, Qserver::Backoff.now)
+      assert watch.pass_over?(note.call("database", "PG::ReadOnlySqlTransaction"))
+      refute watch.pass_over?(note.call("database"))
+      assert_nil watch.outage(ActiveRecord::StatementTimeout.new, Qserver::Backoff.now)
     end
   end
 
@@ -407,23 +352,15 @@ class OutageTest < Minitest::Test
     break_database
     start
     await("a pass") { ShortDelays.passes.any? }
-    assert_match(/\ngive-back 1 at \d+ for reads\z/, note_between_passes)
+    assert_match(/\ngive-back 1 at \d+\z/, note_between_passes)
 
     restore_database
     await("the job") { counts.empty? }
   end
 
-  def test_error_of_the_application_whose_code_raises
-    error = Class.new(StandardError) { def error_code = raise("there was no response") }
-    StoreJob.action = ->(_) { raise error }
-    enqueue
-    start
-    assert_dead_without_a_wait
-  end
-
   def test_driver_that_the_check_does_not_suit
     FakeDatabase.on_connect = proc { raise NoMethodError }
-    StoreJob.action = ->(_) { raise IOError }
+    StoreJob.action = ->(_) { raise ActiveRecord::ConnectionFailed }
     enqueue
     start
     assert_dead_without_a_wait
@@ -431,7 +368,6 @@ class OutageTest < Minitest::Test
 
   # The check fails from now on, although jobs can use the database. The worker pauses only while the block is true.
   def fool_the_check(queues = queue, &paused)
-    FakeDatabase.fooled = true
     FakeDatabase.on_connect = proc { raise "too many connections" }
     start(queues)
     await("the worker") { @worker.instance_variable_get(:@stores) }.define_singleton_method(:paused?) { paused&.call }
@@ -457,8 +393,8 @@ class OutageTest < Minitest::Test
   def test_new_process_passes_a_job_over_until_the_database_accepts_writes
     ActiveRecord::Base.connection_pool.disconnect!
     FakeDatabase.read_only = true
-    StoreJob.action = ->(job) { job.arguments.empty? ? @runs << :ran : raise(IOError) }
-    forge_note(2)
+    StoreJob.action = ->(job) { job.arguments.empty? ? @runs << :ran : raise(ActiveRecord::StatementTimeout) }
+    forge_note(2, summary: "READ ONLY transaction")
     note = await("the note") { last_error }
     events = []
     ActiveSupport::Notifications.subscribed(->(name, *) { events << name }, /active_job/) do
@@ -482,12 +418,12 @@ class OutageTest < Minitest::Test
   def test_job_that_runs_in_spite_of_the_check_keeps_its_earlier_error
     ActiveRecord::Base.connection_pool.disconnect!
     FakeDatabase.read_only = true
-    StoreJob.action = ->(_) { raise IOError, "closed\nstream" } # nothing but its note points to the database
-    forge_note(1, age: 60, earlier: "KeyError: id\njob.rb:3")
+    StoreJob.action = ->(_) { raise IOError, cause: PG::ReadOnlySqlTransaction.new("no INSERT\nhere") }
+    forge_note(1, summary: "read-only", age: 60, earlier: "KeyError: id\njob.rb:3")
     start
     assert_given_back
     stop
-    assert_match(/\AKeyError: id\njob.rb:3\nwaiting for database: IOError: closed\ngive-back 2 at \d+\z/, last_error)
+    assert_match(/\AKeyError: id\njob.rb:3\nwaiting for database: PG::ReadOnlySqlTransaction: no INSERT\ngive-back 2 at \d+\z/, last_error)
   end
 
   def test_last_run_needs_a_success_and_reaches_the_handlers
@@ -525,8 +461,16 @@ class OutageTest < Minitest::Test
     end
     enqueue
     fool_the_check
-    await("the job") { counts[:dead] || ShortDelays.delays.any? }
-    assert_equal({ delayed: 1, dead: 1 }, counts)
+    await("the job") { counts[:delayed] || counts[:dead] }
+    assert_equal [{ delayed: 1 }, []], [counts, ShortDelays.delays]
+  end
+
+  def test_job_whose_retry_was_in_the_failed_transaction_is_given_back
+    StoreJob.action = ->(job) { Order.transaction { job.retry_job(wait: 600) && raise(ActiveRecord::ConnectionFailed) } }
+    enqueue
+    fool_the_check
+    await("the job") { ShortDelays.delays.any? || failed_attempts.positive? }
+    assert_equal [[5], 0], [ShortDelays.delays, failed_attempts]
   end
 
   def test_bad_jobs_in_an_earlier_queue_are_passed_over
@@ -604,7 +548,7 @@ class OutageTest < Minitest::Test
   end
 
   def test_server_that_refuses_the_note
-    ShortDelays.refusal = "CLIENT_ERROR unknown queue option (see -key-options): requeue does not apply to this command"
+    ShortDelays.refusal = "SERVER_ERROR out of memory storing object (disk full)"
     StoreJob.action = lambda do |_|
       @runs << :ran
       ShortDelays.refusal = "SERVER_ERROR object too large for cache" if @runs.size == 3
@@ -616,7 +560,7 @@ class OutageTest < Minitest::Test
     await("the note") { ShortDelays.delays.any? || counts[:dead] }
 
     assert_equal [[60, 60, 60, 60], [5]], [ShortDelays.passes.first(4), ShortDelays.delays]
-    assert_equal 1, @log.string.scan(/too old for this request: upgrade it.* may repeat a job every minute/).size
+    assert_equal 1, @log.string.scan(/disk full.* may repeat a job every minute/).size
     assert_equal 1, @log.string.scan(/refused a job's note .*too large/).size
     assert_equal 0, failed_attempts
   end
@@ -640,29 +584,6 @@ class OutageTest < Minitest::Test
     end
     enqueue
     start
-    assert_dead_without_a_wait
-  end
-
-  # The error does not point to the database, as when its server shuts down during a query.
-  def fail_for_tenant(**settings)
-    StoreJob.action = lambda do |_|
-      ActiveRecord::Base.establish_connection(adapter: "sqlite3", database: "#{SCRATCH}/tenant.db", **settings)
-      ActiveRecord::Base.lease_connection.verify!
-      ActiveRecord::Base.connection_pool.define_singleton_method(:with_connection) { |**| raise "shutting down" }
-      raise IOError
-    end
-    enqueue
-    break_database
-    start
-  end
-
-  def test_tenant_on_the_same_server
-    fail_for_tenant
-    assert_given_back
-  end
-
-  def test_tenant_on_another_server
-    fail_for_tenant(host: "tenants")
     assert_dead_without_a_wait
   end
 
@@ -690,15 +611,6 @@ class OutageTest < Minitest::Test
       connection.define_singleton_method(:select_rows) { |*| %w[innodb_read_only read_only].zip(values) }
       assert_equal read_only, check.bind_call(store, connection), values.inspect
     end
-  end
-
-  def test_unused_database
-    StoreJob.action = ->(_) { raise IOError }
-    enqueue
-    break_database
-    start
-    await("the job") { counts == { dead: 1 } || @log.string.include?("during an outage") }
-    assert_equal({ dead: 1 }, counts)
   end
 
   # Before Rails 7.1, the pool stays empty, and the error has this class if PostgreSQL's message has the database's name.
@@ -755,7 +667,6 @@ class OutageTest < Minitest::Test
     start
     await("a pass") { ShortDelays.passes.any? || @runs.any? }
     assert_empty @runs
-    assert_empty Qserver.const_get(:RedisStore)::USED.keys
 
     redis.reply = "+OK"
     await("the job") { counts.empty? }
@@ -767,7 +678,7 @@ class OutageTest < Minitest::Test
     forge_note(1, "database")
     await("the first job") { counts[:ready] }
     held = client.reserve(queue)
-    forge_note(1, "redis", store: "redis")
+    forge_note(1, "redis", store: "redis", summary: "READONLY")
     start
     await("a pass") { ShortDelays.passes.any? }
     client.requeue(held)
@@ -775,37 +686,57 @@ class OutageTest < Minitest::Test
     assert_equal ["database"], @runs
   end
 
-  def test_note_names_the_store_that_the_error_blames
+  def redis_error(url) = assert_raises(RedisClient::Error) { RedisClient.new(url: url, protocol: 2, timeout: 50).call("SET", "a", "1") }
+
+  def test_only_the_blamed_store_is_checked
     redis = fake_redis
     redis.reply = "-READONLY You can't write against a read only replica."
-    FakeDatabase.fooled = true
-    FakeDatabase.on_connect = proc { raise "connection refused" }
-    errors = { "redis" => Redlock::LockAcquisitionError.new, "database" => ActiveRecord::StatementInvalid.new }
-
-    errors.keys.permutation.each do |words|
-      with_watch do |watch|
-        RedisClient.new(url: redis.url, protocol: 2, timeout: 50).call("PING")
-        assert_equal(words, words.map { |word| watch.outage(errors[word], Qserver::Backoff.now) })
-      end
+    lock_error = Redlock::LockAcquisitionError.new.tap { _1.errors = [redis_error(redis.url)] }
+    with_watch do |watch, note|
+      assert_nil watch.outage(ActiveRecord::ConnectionFailed.new, Qserver::Backoff.now)
+      assert_equal 1, redis.writes.size
+      assert_equal "redis", watch.outage(lock_error, Qserver::Backoff.now).word
+      refute watch.pass_over?(note.call("redis")), "a job that has lost its connection"
     end
   end
 
-  def test_login_of_redis_that_is_renewed
+  def test_replies_of_redis
     redis = fake_redis
-    with_watch do |watch, note|
-      connect = ->(password) { RedisClient.new(url: redis.url, password: password, protocol: 2, timeout: 50).call("PING") }
-      assert_raises(RedisClient::AuthenticationError) { connect.call("wrong") }
-      connect.call("renewed")
-      refute watch.pass_over?(note.call("redis"))
-
-      redis.reply = "-READONLY You can't write against a read only replica."
-      assert_equal "redis", watch.outage(IOError.new, Qserver::Backoff.now)
+    refusals = %w[READONLY OOM MISCONF NOREPLICAS BUSY LOADING MASTERDOWN CLUSTERDOWN] << "ERR Error running script: @user_script:1: -OOM"
+    wanted = { true => refusals, false => ["NOAUTH", "ERR max number of clients"], nil => %w[WRONGTYPE BUSYGROUP NOPERM ERR] }
+    found = wanted.values.flatten.group_by do |code|
+      redis.reply = "-#{code} and more"
+      Qserver.const_get(:Blame).of(redis_error(redis.url))&.writes?
     end
+    assert_equal wanted, found
+  end
+
+  def test_time_limit_blames_only_the_client_that_it_interrupts
+    fake_redis
+    frozen = TCPServer.new("127.0.0.1", 0)
+    ping = -> { RedisClient.new(host: "127.0.0.1", port: frozen.addr[1], timeout: 600).call("PING") }
+    { "redis" => ping, "database" => -> { freeze_query }, nil => -> { Order.transaction { sleep } } }.each do |word, call|
+      job = Thread.new { Order.with_connection { assert_raises(Timeout::Error, &call) } }
+      await("the wait") { job.backtrace&.first&.match?(/sleep|wait/) }
+      job.raise(Timeout::Error)
+      assert_equal [*word], Qserver.const_get(:Blame).all(job.value).map(&:word)
+    end
+  ensure
+    frozen&.close
+  end
+
+  def test_redis_that_is_down_when_the_worker_starts
+    fake_redis
+    url = ENV["REDIS_URL"] = "unix://#{SCRATCH}/stopped-redis"
+    StoreJob.action = ->(_) { raise IOError, cause: redis_error(url) }
+    enqueue
+    start
+    assert_given_back
   end
 
   def test_url_that_lacks_the_settings_of_the_application
     redis = fake_redis
-    refusal = -> { Thread.new { Qserver.const_get(:RedisStore).needed.first.refusal rescue $! }.value }
+    refusal = -> { Thread.new { Qserver.const_get(:RedisStore).for(nil).refusal(true) rescue $! }.value }
     redis.reply = "-NOAUTH Authentication required."
     assert_nil refusal.call
 
@@ -819,58 +750,11 @@ class OutageTest < Minitest::Test
     refute_nil failing.call("redis://stopped/0", Errno::ECONNREFUSED.new)
   end
 
-  def test_verdict_on_a_full_redis_does_not_excuse_another_failure
-    redis = fake_redis
-    redis.reply = "-OOM command not allowed"
-    StoreJob.action = lambda do |job|
-      raise IOError if job.arguments.any?
-
-      RedisClient.new(url: redis.url, protocol: 2, timeout: 50).call("SET", "lock", "1")
-    end
-    enqueue
-    enqueue("bad")
-    start
-    await("the bad job") { counts[:dead] || @log.string.include?("attempt: IOError") }
-    assert_equal 1, counts[:dead]
-  end
-
-  # Runs a job whose error has no error of Redis as its cause.
-  def fail_with_hidden_cause(url, error)
-    StoreJob.action = lambda do |_|
-      RedisClient.new(url: url, protocol: 2, timeout: 50).call("SET", "lock", "1")
-    rescue RedisClient::Error
-      raise error, cause: nil
-    end
-    enqueue
-    start
-  end
-
-  def test_redlock_with_a_full_redis
-    redis = fake_redis
-    redis.reply = "-OOM command not allowed"
-    fail_with_hidden_cause(redis.url, Redlock::LockAcquisitionError)
-    assert_given_back
-  end
-
-  def test_timeout_of_a_pool_whose_redis_hangs_up
-    redis = fake_redis
-    redis.reply = nil
-    fail_with_hidden_cause(redis.url, Timeout::Error)
-    assert_given_back
-  end
-
-  def test_redis_that_is_down_when_the_worker_starts
-    fake_redis
-    ENV["REDIS_URL"] = "unix://#{SCRATCH}/stopped-redis"
-    fail_with_hidden_cause(ENV.fetch("REDIS_URL"), IOError)
-    assert_given_back
-  end
-
   # The settings of the gem redis-cluster-client have no address.
   def test_error_of_a_redis_cluster
     fake_redis
     config = Struct.new(:sentinel?, :resolved?).new(false, false)
-    StoreJob.action = ->(_) { raise RedisClient::Error.with_config("the node might be down", config) }
+    StoreJob.action = ->(_) { raise RedisClient::ConnectionError.with_config("the node might be down", config) }
     enqueue
     start
     assert_dead_without_a_wait
@@ -888,12 +772,9 @@ class OutageTest < Minitest::Test
   def test_redis_that_is_only_a_default
     fake_redis
     ENV.delete("REDIS_URL")
-    store = Qserver.const_get(:RedisStore)
-    causes = [RedisClient::CannotConnectError.with_config("refused", RedisClient.config)]
-    assert_empty store.in_use(causes, store.configured_addresses)
-
-    ENV["REDIS_URL"] = RedisClient.config.server_url
-    assert_equal 1, store.in_use(causes, store.configured_addresses).size
+    checked = ->(error) { Qserver.const_get(:RedisStore).for(error).instance_variable_get(:@configs).size }
+    errors = [Timeout::Error.new, RedisClient::CannotConnectError.with_config("refused", RedisClient.config), nil]
+    assert_equal [0, 1, 1], errors.map(&checked)
   end
 
   def test_full_redis_whose_errors_the_job_tolerates

@@ -28,13 +28,10 @@ class GiveBackTest < Minitest::Test
       assert_equal job.values_at("earlier", "store"), [give_back.earlier_error, give_back.store], job
       assert_equal [number && CASES["delays"][number - 1]], [give_back.next_delay], job
       assert_equal !time.nil?, at(time.to_i) { give_back.waits?(0) }, job
-      assert_equal !time.nil? && !job["for_reads"], give_back.expects_writes?, job
       next unless number
 
       wanted = [*job["earlier"].presence, "waiting for redis: IOError: closed", "give-back #{number} at 77"].join("\n")
       assert_equal wanted, at(77) { give_back.next_error("redis", "IOError: closed\njob.rb:3") }, job
-      assert_equal time.nil? || job.fetch("for_reads", false),
-                   give_back.next_error("database", "closed", for_reads: true).end_with?(" for reads"), job
     end
   end
 
@@ -56,6 +53,43 @@ class GiveBackTest < Minitest::Test
     assert_equal ["database", 10], [stored.store, stored.next_delay]
     assert_match(/\AKeyError: \uFFFD€+\z/, stored.earlier_error)
     assert_includes error, "waiting for database: \uFFFD#{"😀" * 169}...\n"
+  end
+end
+
+# Makes an error of a driver that is not installed. names are those of its class and its ancestors.
+def driver_error(*names, code: nil, message: "refused")
+  type = names.reverse.reduce(StandardError) { |parent, name| Class.new(parent) { define_singleton_method(:name) { name } } }
+  type.define_singleton_method(:to_s) { names.first }
+  type.define_method(names.last == "Mysql2::Error" ? :error_number : :error_code) { code }
+  type.new(message)
+end
+
+class BlameTest < Minitest::Test
+  # By error: whether it is a refused write, or nil if it blames no store.
+  ERRORS = {
+    driver_error("PG::AdminShutdown", "PG::OperatorIntervention") => false,
+    driver_error("PG::ReadOnlySqlTransaction") => true,
+    driver_error("PG::DiskFull") => true,
+    driver_error("PG::TRDeadlockDetected") => nil,
+    driver_error("ActiveRecord::ReadOnlyRecord") => nil,
+    driver_error("Mysql2::Error::ConnectionError", "Mysql2::Error", code: 2013) => false,
+    driver_error("Mysql2::Error", code: 1040) => false,
+    driver_error("Mysql2::Error", code: 1290) => true,
+    driver_error("Mysql2::Error", code: 1062) => nil,
+    driver_error("Mysql2::Error::TimeoutError", "Mysql2::Error") => false,
+    driver_error("Mysql2::Error::TimeoutError", "Mysql2::Error", code: 1205) => nil,
+    driver_error("Trilogy::ProtocolError", "Trilogy::Error", code: 1792) => true,
+    driver_error("Trilogy::TimeoutError", "Trilogy::ConnectionError", "Trilogy::Error", code: 1205) => nil,
+    driver_error("Payment::Error", code: 1290, message: "READONLY account") => nil,
+    Errno::ECONNREFUSED.new => nil
+  }.freeze
+
+  def test_errors_of_the_drivers
+    ERRORS.each do |cause, writes|
+      error = assert_raises(KeyError) { raise KeyError, cause: cause }
+      notes = Qserver.const_get(:Blame).all(error).map { GiveBack.new(GiveBack.new(nil).next_error(_1.word, _1.summary)) }
+      assert_equal [*writes], notes.map(&:writes?), "#{cause.class} #{cause.try(:error_number)}"
+    end
   end
 end
 
@@ -84,17 +118,14 @@ class CheckAmongComputingJobsTest < Minitest::Test
 end
 
 class StoreWatchTest < Minitest::Test
+  LOST = driver_error("PG::ConnectionBad")
+
   class Database
-    attr_accessor :reason, :checks, :idle
+    attr_accessor :reason, :checks
 
     def name = "the database"
-    def word = "database"
-    def written? = true
-    def in_use?(causes = nil) = !causes.nil? # never for the check in the background
-    def offer_connection(_causes) = idle
-    def pooled_refusal = nil
     def drop_idle_connections = nil
-    def refusal = reason.tap { self.checks += 1 }
+    def refusal(_writes) = reason.tap { self.checks += 1 }
   end
 
   class Hint
@@ -131,13 +162,13 @@ class StoreWatchTest < Minitest::Test
   def await_verdicts = await { @watch.instance_variable_get(:@outages).empty? }
 
   # Runs a job that fails. Returns its delay, or nil if it uses an attempt.
-  def fail_job(id, error = IOError.new)
+  def fail_job(id)
     @now += 0.001
     give_back = GiveBack.new(@errors.delete(id))
-    store = @watch.outage(error, @now, give_back)
-    return unless store && give_back.next_delay
+    blame = @watch.outage(LOST, @now)
+    return unless blame && give_back.next_delay
 
-    @errors[id] = give_back.next_error(store, error.message)
+    @errors[id] = give_back.next_error(blame.word, blame.summary)
     give_back.next_delay
   end
 
@@ -174,10 +205,10 @@ class StoreWatchTest < Minitest::Test
 
   def test_jobs_that_were_running_do_not_lengthen_the_pause
     fail_job(1)
-    assert @watch.outage(IOError.new, 0)
+    assert @watch.outage(LOST, 0)
     assert_equal 1, sit_out_pause
 
-    assert @watch.outage(IOError.new, 0)
+    assert @watch.outage(LOST, 0)
     assert_equal 1, sit_out_pause
   end
 
@@ -236,33 +267,6 @@ class StoreWatchTest < Minitest::Test
     assert_equal ["connection refused", "it is read-only"], @log.map { _1[/\((.*)\), so the jobs that need it wait/, 1] }
   end
 
-  def test_waiter_finds_that_the_jobs_own_connections_fill_the_limit
-    fail_job(1)
-    @database.define_singleton_method(:drop_idle_connections) { self.reason = "dropped" }
-    @database.idle = true
-    await_verdicts
-    refute pass_over?(1)
-    assert_equal "connection refused", @database.reason
-  end
-
-  def test_busy_jobs_leave_the_waiter_no_connection
-    fail_job(1)
-    worker = Thread.current
-    @database.define_singleton_method(:offer_connection) { |_| Thread.current == worker }
-    refute pass_over?(1)
-    await_verdicts
-  end
-
-  def test_frozen_connection_holds_up_passing_over_only_once
-    fail_job(1)
-    worker = Thread.current
-    freeze = -> { (@now += 5) && "no answer" }
-    @database.define_singleton_method(:offer_connection) { |_| Thread.current == worker }
-    @database.define_singleton_method(:pooled_refusal) { freeze.call }
-    40.times { (@now += 1) && assert(pass_over?(1)) }
-    assert_equal 45, @now.round
-  end
-
   def test_waiting_jobs_make_one_check_a_second_after_the_recovery
     fail_job(1)
     @database.reason = nil
@@ -289,23 +293,10 @@ class StoreWatchTest < Minitest::Test
     assert_equal 5, fail_job(2)
   end
 
-  def test_ordinary_failures_make_one_check_a_second
-    @database.reason = nil
-    300.times do |id|
-      @now += 0.009
-      assert_nil fail_job(id)
-    end
-    assert_includes 3..4, @database.checks
-  end
-
-  def test_recent_check_does_not_hide_an_outage_from_a_new_kind_of_error
-    error = Class.new(StandardError) { def error_number = message.to_i }
-    error.define_singleton_method(:name) { "Mysql2::Error" }
-    @database.reason = nil
-    assert_nil fail_job(1, error.new("1062"))
-
-    @database.reason = "it is read-only"
-    assert_equal 5, fail_job(2, error.new("1290"))
+  def test_own_failure_during_a_pause_is_no_outage
+    fail_job(1)
+    assert_predicate @watch, :paused?
+    assert_nil @watch.outage(IOError.new, 0)
   end
 
   def test_recovery_ends_the_pause_and_excuses_only_jobs_that_began_before_it
@@ -316,7 +307,7 @@ class StoreWatchTest < Minitest::Test
     @database.reason = nil
     await { !@watch.paused? }
     assert_nil @hint.word
-    assert @watch.outage(IOError.new, trial_began - 0.0001)
+    assert @watch.outage(LOST, trial_began - 0.0001)
     assert_nil fail_job(2)
     assert_equal ["the database does not accept writes (connection refused), so the worker pauses between jobs until it does",
                   "the database accepts writes again"], @log

@@ -16,13 +16,16 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal, :refused_retry, :skipped,
+    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :discarded, :refusal, :refused_retry, :skipped,
                            :trigger, :on_start, :stores, :give_back, :started_at, :checked_error, :waits_for,
                            :copies, :batch_link) do
       # A job that has enqueued its own retry or continuation would enqueue another one after each give-back.
       def can_give_back? = !give_back.next_delay.nil? && !copies&.outlive_failure?
+
+      # A job that discard_on has ended must not run again because that handler has met an outage.
+      def ended?(error) = exhausted || (discarded && stores && Blame.all(error, checked_error).any?)
     end
-    EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
+    EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped|discard)\.active_job\z/
     LOOKAHEAD = 10 # messages
     SIDEKIQ_BACKOFF = 15 # seconds before its first retry
     TRIGGER = "Qserver::RecurringJob"
@@ -119,9 +122,9 @@ module Qserver
 
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal
-    rescue Exception # rubocop:disable Lint/RescueException -- retry_on accepts any exception class
+    rescue Exception => e # rubocop:disable Lint/RescueException -- retry_on accepts any exception class
       Thread.current.thread_variable_set(:qserver_execution, execution) # not the previous job's
-      execution&.exhausted ? raise(PermanentError) : raise
+      execution&.ended?(e) ? raise(PermanentError) : raise
     else
       check_member(execution, result) if job.batch && !job.reservation.abandoned?
       interpret(result)
@@ -185,14 +188,14 @@ module Qserver
       return super unless error && @stores
 
       execution = Thread.current.thread_variable_get(:qserver_execution) || unseen_execution(job)
-      store = awaited_store(execution, error)
+      blame = awaited_store(execution, error)
       @stores.drop_stale_connections(error)
-      return super if !store || canceled_instead?(client, job)
+      return super if !blame || canceled_instead?(client, job)
 
       delay = execution.give_back.next_delay
       log("#{label(job)} failed during an outage, and returns in #{delay} s without using an attempt: " \
           "#{describe(error, 1)}")
-      note = execution.give_back.next_error(store, describe(error), for_reads: @stores.for_reads?(store))
+      note = execution.give_back.next_error(blame.word, blame.summary)
       settle(client, job) { give_back(client, job, note, delay) }
     end
 
@@ -237,16 +240,14 @@ module Qserver
       execution
     end
 
-    # Returns the word of the store for which to give the job back, or nil. OutageDetection has judged most errors
-    # already. It does not see timeouts, or errors from outside perform_now.
+    # Returns the Blame for which to give the job back, or nil. OutageDetection does not see timeouts, or errors from
+    # outside perform_now. Once it has judged the job's error, a later one is that of a handler.
     def awaited_store(execution, error)
-      return if error.is_a?(HandledError) || error.is_a?(ForeignMessage)
+      return if error.is_a?(HandledError)
+      return execution.waits_for if execution.checked_error
 
-      checked = execution.checked_error
-      return execution.waits_for if checked && (checked.equal?(error) || checked.equal?(error.cause))
-
-      store = @stores.outage(error, execution.started_at, execution.give_back)
-      store if execution.can_give_back?
+      blame = @stores.outage(error, execution.started_at)
+      blame if execution.can_give_back?
     end
 
     # It tries the note each time, because the cause of a refusal may have ended.
@@ -341,6 +342,8 @@ module Qserver
       job = payload[:job]
       if event == "retry_stopped.active_job"
         execution.exhausted ||= job.job_id == execution.job_id
+      elsif event == "discard.active_job"
+        execution.discarded ||= job.job_id == execution.job_id
       elsif job.executions.positive? # a retry, which is lost if its enqueue fails and this message is acked
         execution.copies.note_attempt if job.job_id == execution.job_id
         observe_retry(execution, payload)

@@ -9,7 +9,10 @@ module Qserver
     DELAYS = [5, 10, 15, 20, 25].freeze # seconds after each give-back, until a worker looks at the job again
     WAITS = [60, 240, 960, 3840, 18_000].freeze # seconds after each, until the job runs in spite of the check
     DELAY_WITHOUT_NOTE = 60 # seconds; nothing else limits the repeats of such a job
-    NOTE = /\n?^waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)( for reads)?\z/
+    NOTE = /\n?^waiting for (\w+): (.*)\ngive-back ([1-5]) at (\d+)(?: for reads)?\z/ # 2.0 wrote that suffix
+    READ_ONLY = /read.?only/i # in the summary of a refused write
+
+    def self.summary(reason) = Protocol.reason(reason)[/.*/].sub(/\A(.{170}).+/, '\1...')
 
     # The job's error without the note. It is empty if no attempt has failed.
     attr_reader :earlier_error
@@ -19,13 +22,13 @@ module Qserver
     def initialize(error)
       note = NOTE.match(error&.scrub)
       @earlier_error = note ? note.pre_match : error.to_s.scrub
-      @store, count, time, @for_reads = note&.captures
+      @store, @summary, count, time = note&.captures
       @count = count.to_i
       @time = time.to_i
     end
 
-    # Returns whether the job has a note, and that note does not say that reads may be enough.
-    def expects_writes? = !@store.nil? && @for_reads.nil?
+    # Returns whether the store has refused the job's write.
+    def writes? = READ_ONLY.match?(@summary)
 
     # Returns the delay with which to pass the job over.
     def delay = DELAYS[@count - 1]
@@ -42,11 +45,8 @@ module Qserver
     end
 
     # Returns the job's error after the next give-back. An earlier error stays in front, because other code reads it.
-    # With for_reads, the worker has no reason to expect that the store accepts writes.
-    def next_error(store, reason, for_reads: false)
-      summary = Protocol.reason(reason)[/.*/].sub(/\A(.{170}).+/, '\1...')
-      note = "waiting for #{store}: #{summary}\ngive-back #{@count + 1} at #{Time.now.to_i}"
-      note += " for reads" if for_reads && !expects_writes?
+    def next_error(store, reason)
+      note = "waiting for #{store}: #{GiveBack.summary(reason)}\ngive-back #{@count + 1} at #{Time.now.to_i}"
       return note if earlier_error.empty?
 
       "#{earlier_error.byteslice(0, Protocol::MAX_REASON - note.bytesize - 1).scrub("")}\n#{note}"

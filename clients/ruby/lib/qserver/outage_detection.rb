@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-require_relative "database_store"
+require_relative "blame"
 
 module Qserver
   # Keeps an error that an outage has caused from reaching retry_on, discard_on, rescue_from and after_discard, so that
@@ -13,13 +13,13 @@ module Qserver
       return execution.waits_for ? raise(error) : super if error.equal?(execution.checked_error)
 
       unloaded = job_id == execution.job_id && ActiveJob::DeserializationError === error
-      store = execution.stores.outage(error, execution.started_at, execution.give_back)
-      store ||= DatabaseStore::WORD if unloaded && OutageDetection.loads_now?(self)
-      execution.waits_for = (store if execution.can_give_back?)
+      blame = execution.stores.outage(error, execution.started_at)
+      blame ||= Blame.all(error).find { OutageDetection.loads_now?(self) } if unloaded
+      execution.waits_for = (blame if execution.can_give_back?)
       execution.checked_error = error
 
       # A job that an outage kept from starting can run out of give-backs, but must not be discarded for that.
-      execution.waits_for || (store && unloaded) ? raise(error) : super
+      execution.waits_for || (blame && unloaded) ? raise(error) : super
     end
 
     # An outage can be too short for any check to see. Applications discard a job whose arguments do not load, so these

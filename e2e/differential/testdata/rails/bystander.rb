@@ -93,17 +93,18 @@ class DisabledLoginJob < BystanderJob
 end
 
 # The application switches to a new login, and the boot's is revoked.
-class RenewedLoginJob < DisabledLoginJob
+class RenewedLoginJob < BystanderJob
   def misbehave
     ActiveRecord::Base.establish_connection(database_url("app").sub("user=app", "user=renewed"))
-    super
+    Order.lease_connection.execute("SELECT disable_login()")
+    raise ActiveRecord::QueryCanceled
   end
 end
 
 # Fails while three other jobs compete for the global VM lock.
 class ComputingJob < BystanderJob
   cattr_accessor :discarded
-  discard_on(IOError) { self.discarded = true }
+  discard_on("ActiveRecord::QueryCanceled") { self.discarded = true }
 
   def self.produce
     super
@@ -119,7 +120,7 @@ class ComputingJob < BystanderJob
 
   def misbehave
     sleep 0.01 until count("computing") == 3
-    raise IOError
+    raise ActiveRecord::QueryCanceled
   end
 end
 

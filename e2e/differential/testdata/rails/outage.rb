@@ -69,10 +69,6 @@ class RetriedJob < OutageJob
   end
 end
 
-class MissingTableJob < OutageJob
-  def perform(_) = Order.lease_connection.execute("TABLE missing")
-end
-
 # Leaves one connection read-only, as a failover does, while new ones can write.
 class DemotingJob < OutageJob
   def perform(number)

@@ -25,6 +25,17 @@ Qserver.autoload(:Batch, File.expand_path("../../qserver/batch", __dir__))
 module ActiveJob
   module QueueAdapters
     # Stores ActiveJob's jobs in qserver: config.active_job.queue_adapter = :qserver
+    #
+    # The gem relies on these private or undocumented parts of Rails, which have no public replacement:
+    # - ActiveJob::Base.execute, its :execute callbacks, and that it returns a handled error (ActiveJobWorker).
+    # - That perform_now calls run_callbacks and rescue_with_handler (SkipDetection, OutageDetection, Cancellation).
+    # - arguments_serialized? and deserialize_arguments_if_needed (OutageDetection, JobGrouping).
+    # - raw_enqueue (CommitHook), and the list and source files of a job's enqueue callbacks (RecurringRun).
+    # - The fields of a serialized job, and that a bad scheduled_at fails before any handler applies (BatchLink).
+    # - That wrappers of enqueue and perform_all_later run before Rails postpones a job (BatchBlock).
+    # - ActiveRecord.all_open_transactions, with each one's state, connection, before_commit and add_transaction_record,
+    #   the methods that it calls on its records, and the connection's @raw_connection (CommitHook, BatchBlock).
+    # - A database configuration's adapter_class or adapter_method (DatabaseStore), and the adapters' directory (Blame).
     class QserverAdapter < (defined?(AbstractAdapter) ? AbstractAdapter : Object)
       Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca,
                           :recurring_runs, :wait_for_stores, keyword_init: true) { include Qserver::Privacy::Record }
