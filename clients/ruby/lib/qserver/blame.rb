@@ -26,7 +26,7 @@ module Qserver
     WAITING = %r{\A<internal:|/(timeout|socket|monitor|buffering)\.rb:|/lib/connection_pool|/active_support/}
     CLIENTS = {
       DATABASE => %r{/active_record/connection_adapters/|/(gems|vendor_ruby)/(pg|mysql2|trilogy|sqlite3)(-\d|/)},
-      REDIS => %r{/gems/(redis|(hi)?redis-client|sidekiq)-\d}
+      REDIS => %r{/redis_client[/.]|/gems/(redis|sidekiq)-\d}
     }.freeze
 
     # Returns the first Blame of each store among the error and its causes, up to the cause stop.
