@@ -6,11 +6,6 @@ module Qserver
   # Ties an ActiveJob job to the Batch of which it is a member or a callback, and carries that in the job's body.
   class BatchLink
     FIELD = "qserver_batch"
-    # An older worker would enqueue a member's retry outside the batch, and then ack the member. This text therefore
-    # takes the place of scheduled_at. ActiveJob fails to parse it before any handler of the job applies, so that worker
-    # reports a failed attempt, with the text in its reason.
-    GUARD = "the job belongs to a batch, so its worker needs version 0.7 of the qserver gem"
-    private_constant :GUARD
 
     # The methods of every job. The Solid Queue gem or the application may define or delegate them too, and then gets
     # every call that has arguments or a block, or whose job is outside a batch.
@@ -65,10 +60,9 @@ module Qserver
 
     def attach(job) = job.instance_variable_set(:@qserver_batch_link, self)
 
-    # Returns the serialized job with its batch.
+    # Returns the serialized job with its batch. The gem of 2.0 stores and reads scheduled_at only in that field.
     def embed(data)
-      fields = batch.fields(member: member).merge("scheduled_at" => data["scheduled_at"]).compact
-      data.merge("scheduled_at" => GUARD, FIELD => fields)
+      data.merge(FIELD => batch.fields(member: member).merge("scheduled_at" => data["scheduled_at"]).compact)
     end
 
     # Returns the job's options for Client#enqueue.

@@ -10,7 +10,6 @@ def sql(statement) = ActiveRecord::Base.with_connection { |connection| connectio
 class ImportRow < ActiveJob::Base
   queue_as :rows
   retry_on KeyError, wait: 0, attempts: 3
-  discard_on ArgumentError # an older worker's error must not reach this
 
   def perform(row)
     sleep 0.02 until File.exist?("stage-#{row * STAGES / ROWS}")

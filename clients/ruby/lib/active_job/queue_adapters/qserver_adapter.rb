@@ -31,7 +31,7 @@ module ActiveJob
     # - That perform_now calls run_callbacks and rescue_with_handler (SkipDetection, OutageDetection, Cancellation).
     # - arguments_serialized? and deserialize_arguments_if_needed (OutageDetection, JobGrouping).
     # - raw_enqueue (CommitHook), and the list and source files of a job's enqueue callbacks (RecurringRun).
-    # - The fields of a serialized job, and that a bad scheduled_at fails before any handler applies (BatchLink).
+    # - The fields of a serialized job, such as executions and scheduled_at (ActiveJobWorker, BatchLink).
     # - That wrappers of enqueue and perform_all_later run before Rails postpones a job (BatchBlock).
     # - ActiveRecord.all_open_transactions, with each one's state, connection, before_commit and add_transaction_record,
     #   the methods that it calls on its records, and the connection's @raw_connection (CommitHook, BatchBlock).
