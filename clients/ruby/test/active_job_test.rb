@@ -291,7 +291,8 @@ class ActiveJobTest < Minitest::Test
       Thread.new { @worker.interrupt }
       sleep
     end
-    assert_equal [id.to_i], (%w[ready reserved delayed].flat_map { messages(_1) }.map { _1["id"] })
+    await("the release") { !counts[:reserved] } # the worker has closed its connection
+    assert_equal [id.to_i], (%w[ready delayed].flat_map { messages(_1) }.map { _1["id"] })
   end
 
   def test_job_that_enqueues_two_retries
