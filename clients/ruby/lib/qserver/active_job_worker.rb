@@ -207,7 +207,7 @@ module Qserver
       unhandled = error && !error.is_a?(HandledError)
       refusal = Thread.current.thread_variable_get(:qserver_execution)&.refusal
       if unhandled && (error.is_a?(PermanentError) || withheld.in_transaction? || refusal)
-        JobCopies.drop(withheld.snapshot.job, "it has failed since")
+        withheld.abandon
         return false
       end
 
@@ -222,7 +222,7 @@ module Qserver
       settle(client, job) { withheld.replace(client, job, reason, @lease) }
     rescue WithheldRetry::Refused => e
       ErrorReport.call(e.cause, queue: job.queue, message_id: job.id)
-      refused = RefusedRetry.new(withheld.snapshot.job, e.cause, due: withheld.snapshot.due)
+      refused = withheld.refused(e.cause)
       refused.job_error = error
       replace_retry(client, job, refused)
       check_login if e.cause.is_a?(AuthenticationError)

@@ -26,13 +26,6 @@ module Qserver
     # Reports whether this thread runs a job that has lost its reservation.
     def self.original_lost? = !!Thread.current.thread_variable_get(:qserver_execution)&.copies&.original&.lost?
 
-    def self.drop(copy, reason = "it was canceled, or its lease has ended")
-      copy.logger&.info("qserver: #{copy.class} #{copy.job_id} was not enqueued again: #{reason}")
-      UniquenessLock.release_unsent(copy)
-    rescue StandardError => e
-      ErrorReport.call(e) # the lock expires by itself
-    end
-
     attr_reader :original
 
     # client is the one that has reserved the original. A job class's adapter may use another server.
@@ -97,8 +90,15 @@ module Qserver
       note_attempt
       return false unless lost?
 
-      JobCopies.drop(copy)
+      drop(copy)
       true
+    end
+
+    def drop(copy, reason = "it was canceled, or its lease has ended")
+      copy.logger&.info("qserver: #{copy.class} #{copy.job_id} was not enqueued again: #{reason}")
+      UniquenessLock.release_unsent(copy)
+    rescue StandardError => e
+      ErrorReport.call(e) # the lock expires by itself
     end
 
     # Returns a dedup ID that the next delivery repeats, in case this one ends between the copy and the ack. A

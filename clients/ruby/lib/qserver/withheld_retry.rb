@@ -2,6 +2,7 @@
 
 require "json"
 require_relative "errors"
+require_relative "refused_retry"
 
 module Qserver
   # A retry that a running ActiveJob job has enqueued. It is withheld until the job has ended, so that the two never
@@ -10,33 +11,35 @@ module Qserver
     # Its cause has kept the retry from being stored.
     class Refused < StandardError; end
 
-    # That of QserverAdapter.
-    attr_reader :snapshot
-
-    # A retry into another queue has a block, which stores it there. Any other rewrites the job's message.
-    def initialize(snapshot, in_transaction:, &move)
+    # snapshot is that of QserverAdapter. A retry into another queue has a block, which stores it there. Any other
+    # rewrites the job's message.
+    def initialize(copies, snapshot, in_transaction:, &move)
+      @copies = copies
       @snapshot = snapshot
       @in_transaction = in_transaction
       @move = move
     end
 
     def in_transaction? = @in_transaction
-    def arguments = JSON.parse(snapshot.body)["arguments"]
+    def arguments = JSON.parse(@snapshot.body)["arguments"]
 
     # Puts the retry in the job's place, and may be repeated. reason is empty unless the job has failed. Returns false
     # if the reservation is lost. The server then delivers the job again, unless it was canceled.
     def replace(client, job, reason, lease)
       replaced = @move ? move(client, job, reason, lease) : rewrite(client, job, reason)
-      JobCopies.drop(snapshot.job) unless replaced || @stored
+      @copies.drop(@snapshot.job) unless replaced || @stored
       replaced
     end
+
+    def abandon = @copies.drop(@snapshot.job, "it has failed since")
+    def refused(refusal) = RefusedRetry.new(@snapshot.job, refusal, due: @snapshot.due)
 
     private
 
     def rewrite(client, job, reason)
-      delay = snapshot.due.to_f - Time.now.to_f
-      client.retry_in_place(job, snapshot.body, error: reason, delay: (delay if delay.positive?),
-                                                priority: snapshot.priority)
+      delay = @snapshot.due.to_f - Time.now.to_f
+      client.retry_in_place(job, @snapshot.body, error: reason, delay: (delay if delay.positive?),
+                                                 priority: @snapshot.priority)
     rescue RefusedError
       raise Refused
     end

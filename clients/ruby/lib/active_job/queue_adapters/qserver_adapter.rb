@@ -149,7 +149,7 @@ module ActiveJob
         in_place = copies.same_queue?(taken.queue, client.url)
         taken.priority = [taken.priority, MAX_GROUP_PRIORITY].min if in_place && copies.original.group
         move = -> { store(taken) } unless in_place
-        withheld = Qserver::WithheldRetry.new(taken, in_transaction: Qserver::CommitHook.defers?(job), &move)
+        withheld = Qserver::WithheldRetry.new(copies, taken, in_transaction: Qserver::CommitHook.defers?(job), &move)
         return false unless copies.withhold(withheld)
 
         job.try(:successfully_enqueued=, true)
@@ -285,7 +285,7 @@ module ActiveJob
         if id != false
           copies&.note_stored
         elsif copies&.original&.batch
-          Qserver::JobCopies.drop(job, "its batch was canceled")
+          copies.drop(job, "its batch was canceled")
         else
           log_duplicate(job)
         end
