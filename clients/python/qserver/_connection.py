@@ -20,7 +20,6 @@ from .url import URL, off_limits
 
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
 HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
-_NEEDS_UPGRADE = "the server is too old for this request: upgrade it to 2.0, as docs/upgrading.md describes"
 _CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"END", b"VERSION", b"STORED"}
 
 
@@ -70,11 +69,11 @@ class Connection:
             checked(reply)
 
     def check_version(self, timeout: float) -> None:
-        """Refuses a server older than 1.9. Any other reply passes, because a proxy may give its own."""
+        """Refuses a server older than 2.0. Any other reply passes, because a proxy may give its own."""
         with self._asking(b"version\r\n", timeout):
-            if old := re.match(rb"VERSION (1\.[0-8])\.", self._read_line()):
+            if old := re.match(rb"VERSION (1\.\d+)\.", self._read_line()):
                 raise Refused(
-                    f"the server runs qserver {old[1].decode()}, but this package needs 1.9 or later: "
+                    f"the server runs qserver {old[1].decode()}, but this package needs 2.0 or later: "
                     "upgrade the server first, as docs/upgrading.md describes"
                 )
 
@@ -186,8 +185,6 @@ def _error(line: str) -> Error:
 
     if text.startswith("flush_all not allowed"):
         return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the maintain permission")
-    if text.startswith("unknown queue option"):
-        return Refused(f"{text}; {_NEEDS_UPGRADE}")
     if text.startswith("no such batch"):
         return BatchNotFound(text)
     if text.startswith("batch aborted"):

@@ -13,7 +13,6 @@ from pathlib import Path
 DIRECTORY_PREFIX = "qserver-testing-"
 _WAIT_LIMIT = 30.0  # seconds
 _ANY_PORT = "127.0.0.1:0"
-_MIN_VERSION = 1, 9
 _MAX_PARENT = 64  # bytes. With the rest of its path, the socket must fit in the 103 that macOS allows
 _ADVICE = (
     "run `go install ./cmd/qserver` in a clone of qserver's repository (see its docs/install.md), "
@@ -38,8 +37,7 @@ def _environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith("QSERVER_")}
 
 
-def _find_binary() -> tuple[str, int]:
-    """Returns its path and its major version."""
+def _find_binary() -> str:
     name = os.environ.get("QSERVER_BIN") or "qserver"
     if not (path := shutil.which(name)):
         raise RuntimeError(f"cannot find the server's binary {name}: {_ADVICE}")
@@ -51,10 +49,10 @@ def _find_binary() -> tuple[str, int]:
     except (OSError, subprocess.TimeoutExpired) as error:
         raise RuntimeError(f"cannot run {path} ({error}): {_ADVICE}") from None
 
-    version = re.match(r"qserver v?(\d+)\.(\d+)", output)
-    if not version or (int(version[1]), int(version[2])) < _MIN_VERSION:
-        raise RuntimeError(f"{path} is not qserver 1.9 or later (its version is {output.strip()[:80]!r}): {_ADVICE}")
-    return os.path.abspath(path), int(version[1])
+    version = re.match(r"qserver v?(\d+)\.", output)
+    if not version or int(version[1]) < 2:
+        raise RuntimeError(f"{path} is not qserver 2.0 or later (its version is {output.strip()[:80]!r}): {_ADVICE}")
+    return os.path.abspath(path)
 
 
 class ServerProcess:
@@ -64,7 +62,7 @@ class ServerProcess:
     """
 
     def __init__(self) -> None:
-        self._binary, self._major = _find_binary()
+        self._binary = _find_binary()
         fits = len(os.fsencode(tempfile.gettempdir())) <= _MAX_PARENT
         self._directory = Path(tempfile.mkdtemp(prefix=DIRECTORY_PREFIX, dir=None if fits else "/tmp"))
         self.socket = str(self._directory / "socket")
@@ -107,7 +105,7 @@ class ServerProcess:
 
     def _start(self, admin: str) -> str:
         self._log.write_bytes(b"")
-        if self._major >= 2 and self._server and self._server.poll() is None:
+        if self._server and self._server.poll() is None:
             assert self._server.stdin
             with suppress(BrokenPipeError):  # it has just exited, which the loop below reports
                 self._server.stdin.write(b"\n")  # makes it start over, which is faster than a new process
@@ -130,16 +128,10 @@ class ServerProcess:
 
     def _spawn(self, admin: str) -> subprocess.Popen[bytes]:
         self._stop()
-        mode = ["test-server"]
-        if self._major < 2:
-            mode = ["-data", "data", "-listen", _ANY_PORT, "-sync", "never", "-allow-flush-all"]
-            with suppress(FileNotFoundError):
-                shutil.rmtree(self._directory / "data")
-
         with open(self._log, "ab") as output:
             server = subprocess.Popen(
-                [self._binary, *mode, "-socket", self.socket, "-admin", admin], cwd=self._directory, env=_environment(),
-                bufsize=0, stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True,
+                [self._binary, "test-server", "-socket", self.socket, "-admin", admin], cwd=self._directory,
+                env=_environment(), bufsize=0, stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True,
             )
         self._watch(str(server.pid))
         return server

@@ -63,7 +63,7 @@ class BatchStatus:
     removed: int
     succeeded: bool
     opened_ms: int  # Unix time
-    canceled: bool = False  # a callback learns it from qserver 2.0 on
+    canceled: bool = False
 
 
 class Job(NamedTuple):

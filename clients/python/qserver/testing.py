@@ -116,7 +116,7 @@ class Server:
         return int(action["done"])
 
     def relay(self, database_url: str) -> None:
-        """Moves the committed rows of a test database's outbox to this server. It needs qserver 2.0.
+        """Moves the committed rows of a test database's outbox to this server.
 
         It raises RuntimeError if a row cannot be enqueued. It never reads DATABASE_URL, which may name a real database.
         """

@@ -68,15 +68,15 @@ class Client(Base):
         with mock.patch("socket.getaddrinfo", lambda host, *_: addresses[host]):
             self.assertTrue(self.connect(f"qservers://queue.test.:1?retry=0&timeout=120&ca={cert}").enqueue(self.queue, ""))
 
-    def test_server_older_than_1_9_is_refused(self) -> None:
+    def test_server_older_than_2_0_is_refused(self) -> None:
         token = subprocess.check_output([binary(), "passwd", "-token", self.dir / "users", "ann"], text=True, env=environment()).strip()
         servers = {"": SERVER, f"ann:{token}@": self.enterContext(closing(Server("-auth-file", self.dir / "users")))}
-        replies = b"VERSION 1.8.0", b"VERSION 1.9.0", b"VERSION 1.10.0", b"VERSION 2.0.0", b"VERSION devel", b"ERROR", b"a proxy"
+        replies = b"VERSION 1.9.0", b"VERSION 2.0.0", b"VERSION 11.0.0", b"VERSION devel", b"ERROR", b"a proxy"
         for login, reply in itertools.product(servers, replies):
             with self.subTest(reply, login=bool(login)), Proxy(servers[login]) as proxy:
                 proxy.rewrite = lambda data: re.sub(rb"^VERSION \S+", reply, data)
                 client = self.connect(f"qserver://{login}{proxy.address}{PATIENT}")
-                if reply != b"VERSION 1.8.0":
+                if reply != b"VERSION 1.9.0":
                     self.assertTrue(client.enqueue(self.queue, ""))
                     continue
 
@@ -84,13 +84,13 @@ class Client(Base):
                     client.enqueue(self.queue, "")
                 self.assertEqual(
                     str(caught.exception),
-                    f"{proxy.address}: the server runs qserver 1.8, but this package needs 1.9 or later: "
+                    f"{proxy.address}: the server runs qserver 1.9, but this package needs 2.0 or later: "
                     "upgrade the server first, as docs/upgrading.md describes",
                 )
                 self.assertNotIn(self.queue.encode(), b"".join(proxy.forwarded))
 
     def test_wrong_server_in_a_list_is_a_failed_host(self) -> None:
-        refusals = ("the server runs qserver 1.8", rb"^VERSION \S+", b"VERSION 1.8.0"), ("the server is not qserver", rb"^END", b"ERROR")
+        refusals = ("the server runs qserver 1.9", rb"^VERSION \S+", b"VERSION 1.9.0"), ("the server is not qserver", rb"^END", b"ERROR")
         for (reason, pattern, refusal), order in itertools.product(refusals, (1, -1)):
             with self.subTest(reason, order=order), Proxy(SERVER) as wrong, Proxy(SERVER) as good:
                 def refuse(data: bytes) -> bytes:
@@ -129,7 +129,7 @@ class Client(Base):
 
     def test_refused_connection_leaves_an_earlier_send_unknown(self) -> None:
         for reason, pattern, refusal in (
-            ("runs qserver 1.8", rb"^VERSION \S+", b"VERSION 1.8.0"),
+            ("runs qserver 1.9", rb"^VERSION \S+", b"VERSION 1.9.0"),
             ("not qserver", rb"^END", b"ERROR"),
             ("password", rb"^END", b"CLIENT_ERROR unauthenticated"),
         ):
@@ -267,10 +267,10 @@ class Client(Base):
             with closing(Consumer(qserver.URL.parse(proxy.url), self.queue, 120, None, True, print)) as consumer:
                 give_back()
                 give_back()
-                proxy.rewrite = lambda data: data  # an upgrade
+                proxy.rewrite = lambda data: data
                 give_back()
 
-        self.assertEqual(["too old for this request: upgrade it" in line for line in logs.output], [True])
+        self.assertEqual(["refuses to count a give-back" in line for line in logs.output], [True])
         self.assertEqual(b"".join(proxy.forwarded).count(b" Lrequeue=60000ms,position=back Prun_us=1000000\r\n"), 2)
         errors = [message.get("error", "") for message in self.api("messages?state=delayed")["messages"]]
         self.assertEqual(errors, ["", "", "the note"])

@@ -1,4 +1,4 @@
-"""What needs a server newer than the packages' first."""
+"""How the server records a job's outcome."""
 import qserver
 
 from .support import WORKER, Case

@@ -200,32 +200,21 @@ class Process(unittest.TestCase):
                 server.reset()
                 self.assertEqual(server.bodies("mail"), [])
 
-    def test_reset_restarts_a_1_9_server(self):
-        (path := self.dir / "qserver").write_text(
-            f'#!/bin/sh\ncase $1 in -version) exec echo qserver 1.9.0;; test-server) exit 2;; esac; exec "{binary()}" "$@"'
-        )
-        path.chmod(0o700)
-        os.environ["QSERVER_BIN"] = str(path)
-        with Server() as server, Client() as client:
-            client.enqueue("mail", "")
-            server.reset()
-            self.assertEqual(server.bodies("mail"), [])
-
     def test_unusable_binary(self):
         os.environ["QSERVER_BIN"] = str(path := self.dir / "qserver")
         self.assertRaisesRegex(RuntimeError, "cannot find.*go install.*QSERVER_BIN", Server)
 
         path.touch(0o700)
-        path.write_text("#!/bin/sh\necho qserver 1.8.0")
-        self.assertRaisesRegex(RuntimeError, r"1\.9 or later.*1\.8\.0.*go install", Server)
+        path.write_text("#!/bin/sh\necho qserver 1.9.0")
+        self.assertRaisesRegex(RuntimeError, r"2\.0 or later.*1\.9\.0.*go install", Server)
 
-        path.write_text('#!/bin/sh\n[ "$1" = -version ] && exec echo qserver 1.10.0\necho no space >&2; exit 3')
+        path.write_text('#!/bin/sh\n[ "$1" = -version ] && exec echo qserver 10.0.0\necho no space >&2; exit 3')
         with self.assertRaisesRegex(RuntimeError, "status 3") as caught:
             Server()
         self.assertEqual(caught.exception.__notes__, ["no space\n"])
 
         path.write_text("#!/bin/sh\nexec sleep 600")
-        with mock.patch.multiple(_test_process, _WAIT_LIMIT=0.05, _find_binary=lambda: (str(path), 2)):
+        with mock.patch.multiple(_test_process, _WAIT_LIMIT=0.05, _find_binary=lambda: str(path)):
             self.assertRaisesRegex(TimeoutError, "did not start", Server)
 
     def test_early_client_and_kill(self):
