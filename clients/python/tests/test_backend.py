@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock
 
+import redis
 from celery import Celery
 from kombu import Exchange, Queue
 from kombu.transport.virtual.base import queue_declare_ok_t
@@ -90,7 +91,7 @@ class Outage(OutageCase):
     def play(self, pool: str, stop: signal.Signals, *cases: str, **settings: object) -> None:
         """Starts an outage for each of the cases, and one more in which the worker is stopped."""
         worker = self.start(pool, **settings)
-        self.eventually((self.dir / "log.read").exists, True)  # the worker has seen that the backend permits its probe
+        self.eventually((self.dir / "log.ready").exists, True)
 
         chord = {"chord": {"task": "body"}, "group_id": "group", "ignore_result": True}
         known = {
@@ -131,7 +132,7 @@ class Outage(OutageCase):
         self.broker = f"qserver.celery:Transport+{proxy.url}"
         self.api("settings", "PATCH", {"group_limit": "ordered"})
         worker = self.start("solo", broker_transport_options={"name": "web-1"})
-        self.eventually((self.dir / "log.read").exists, True)
+        self.eventually((self.dir / "log.ready").exists, True)
 
         hint = f"ms {self.queue} 5 Lsetname Pwaiting=results\r\nweb-1\r\n".encode()
         with self.outage():
@@ -154,7 +155,7 @@ class Outage(OutageCase):
         """They are due again before each pause ends. A task that waits for its ETA stays in the worker meanwhile."""
         later = f"{self.queue}.later"
         self.start("prefork", later, broker_transport_options={"queue_order_strategy": "priority"})
-        self.eventually((self.dir / "log.read").exists, True)
+        self.eventually((self.dir / "log.ready").exists, True)
         self.send("unstored", "never", task_id="scheduled", eta="2100-01-01T00:00:00")  # it has no time zone
 
         with self.outage():
@@ -229,9 +230,32 @@ class GiveBacks(OutageCase):
         self.assertCountEqual(events, ["healthy", "first", "second", "retry written"])
         self.assertLess(events.index("first"), events.index("second"))
 
+    def test_own_failures_in_an_outage(self) -> None:
+        with self.outage():
+            for ending in "raised", "expected", "ignored", "retried":
+                self.send("declined", ending, ignore_result=True)
+            self.send("reported", ignore_result=True)  # its failure handler needs the store
+            self.start("threads")
+            self.eventually(lambda: self.client.counts(self.queue).dead == 3 or "give-back" in self.errors(), True)
+            self.assertEqual(self.errors(), "")
+            self.assert_dead("TimeoutError: raised", "TimeoutError: retried", "(?s)ConnectionError.*on_failure")
+        runs = ["raised 0", "expected 0", "ignored 0", "retried 0", "retried 1", "reported 0"]
+        self.assertCountEqual(self.log.read_text().splitlines(), runs)
+        self.assertFalse((self.dir / "log.refused").exists(), "nothing may check the store")
+
+    def test_shutdown_while_an_own_failure_waits_for_the_backend(self) -> None:
+        with self.outage():
+            self.send("declined and stored", "expected")
+            worker = self.start("prefork")
+            self.await_refusal()
+            worker.terminate()
+            self.assertEqual(worker.wait(120), 0)
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 0, 1))
+        self.assert_dead("Reject: .*ConnectionRefusedError: expected")
+
     def test_prefetched_task_that_fails_after_the_outage(self) -> None:
         self.start("prefork")
-        self.eventually((self.dir / "log.read").exists, True)
+        self.eventually((self.dir / "log.ready").exists, True)
         self.send("slow", ignore_result=True)
         self.send("faulty", task_id="faulty")
         self.eventually(lambda: "[faulty] received" in self.output.read_text(), True)
@@ -243,13 +267,13 @@ class GiveBacks(OutageCase):
         time.sleep(0.2)  # a task that starts within _outage._POLL of the recovery counts as having met the outage
 
         (self.dir / "log.gate").touch()
-        self.assert_dead("KeyError")
+        self.assert_dead("TimeoutError")
         self.assertEqual(self.log.read_text().count("faulty runs"), 1)
 
     def test_early_acks(self) -> None:
         """The one that finds the outage is lost, as after any failure."""
         self.start("prefork")
-        self.eventually((self.dir / "log.read").exists, True)
+        self.eventually((self.dir / "log.ready").exists, True)
         with self.outage():
             with bulk():
                 for name in "abcd":
@@ -300,10 +324,10 @@ class Stores(Case):
             ({"CELERY_RESULT_BACKEND_ALWAYS_RETRY": True}, True),
             ({"CELERY_RESULT_BACKEND_ALWAYS_RETRY": False}, False),
             ({"CELERY_BROKER_TRANSPORT_OPTIONS": {"wait_for_stores": False}}, False),
-            ({"CELERY_TASK_IGNORE_RESULT": True}, False),
+            ({"CELERY_TASK_IGNORE_RESULT": True}, True),
         ):
             with self.subTest(settings):
-                self.assertEqual(self.outage(**settings).excuses(None, OSError()), wanted)
+                self.assertEqual(bool(self.outage(**settings).excuse(None, redis.ConnectionError())), wanted)
 
 
 class WithoutImport(Case):

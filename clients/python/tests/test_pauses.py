@@ -1,6 +1,5 @@
 """The rule for outages, on a fake clock."""
 import json
-import os
 import sys
 import unittest
 from collections.abc import Callable
@@ -10,12 +9,14 @@ from types import SimpleNamespace
 from unittest import mock
 
 from celery import Celery, signals
-from celery.backends.base import BaseBackend
 from qserver.celery import _backend, _give_backs, _outage, _stores
 
 
-class DatabaseError(Exception):
-    __module__ = "django.db.utils"
+class OperationalError(Exception):
+    __module__ = "MySQLdb"
+
+
+LOST, REFUSED = OperationalError(2013, "lost"), OperationalError(1021, "disk full")
 
 
 class Clock:
@@ -55,7 +56,6 @@ class Base(unittest.TestCase):
         self.probe = self.store._probe = mock.Mock(side_effect=ConnectionError("refused"))
         self.app = Celery(set_as_current=False)
         self.boot_with(self.store, None)
-        self.store.status.used = True
 
     def boot_with(self, backend: _stores.Store | None, database: _stores.Store | None) -> None:
         with (
@@ -69,22 +69,21 @@ class Base(unittest.TestCase):
 
     def start(self, task_id: str) -> SimpleNamespace:
         give_backs = _give_backs.GiveBacks(self.errors.get(task_id))
-        writes_to = give_backs.store if give_backs.expects_writes else None
-        properties = {_outage.SPENT: not give_backs.next, _outage.WRITES_TO: writes_to}
+        properties = {_outage.SPENT: not give_backs.next}
         request = SimpleNamespace(id=task_id, give_backs=give_backs, properties=properties)
         signals.task_prerun.send(sender=SimpleTask(request))
         return request
 
-    def finish(self, request: SimpleNamespace, error: Exception = OSError()) -> float | None:
+    def finish(self, request: SimpleNamespace, error: Exception = LOST) -> float | None:
         """Fails a task, and returns its delay, or None if it has used an attempt."""
-        if not self.outage.excuses(request, error):
+        if not (down := self.outage.excuse(request, error)):
             self.errors[request.id] = repr(error)
             return None
 
-        self.errors[request.id] = self.outage.next_error(request.give_backs, _outage.StoreDown.after(error))
+        self.errors[request.id] = request.give_backs.next_error(down.store, down.reason)
         return _give_backs.DELAYS[request.give_backs.next - 1]
 
-    def attempt(self, task_id: str, error: Exception = OSError()) -> float | None:
+    def attempt(self, task_id: str, error: Exception = LOST) -> float | None:
         return self.finish(self.start(task_id), error)
 
     def succeed(self) -> None:
@@ -169,7 +168,6 @@ class Notes(Base):
                 self.assertEqual(read.store, job["store"])
                 self.assertEqual(read.time if read.store else None, job["time"])
                 self.assertEqual(read.next, job["next"])
-                self.assertEqual(read.expects_writes, bool(job["store"]) and not job.get("for_reads"))
 
     def test_text(self) -> None:
         first = _give_backs.GiveBacks("KeyError: id\n  at 3").next_error("results", "OSError: one")
@@ -204,7 +202,7 @@ class GiveBacks(Base):
 
     def test_task_that_fails_among_healthy_ones(self) -> None:
         self.assertEqual(self.play(12 * 3600, self.succeed), [0, 60, 300, 1260, 5100, 23100])
-        self.assertEqual(self.errors["a"], "OSError()")
+        self.assertEqual(self.errors["a"], repr(LOST))
 
     def test_task_that_crashes_the_store_in_each_new_worker(self) -> None:
         delays = []
@@ -216,13 +214,9 @@ class GiveBacks(Base):
             delays.append(self.attempt("a"))
         self.assertEqual(delays, [5, 10, 15, 20, 25, None])
 
-    def test_new_worker_checks_the_named_store_for_writes(self) -> None:
+    def test_new_worker_checks_the_named_store(self) -> None:
         self.attempt("a")
         self.boot()
-        self.store.status.used = self.store.status.takes_writes = False
-        self.probe.side_effect = _stores.Doubtful("it is read-only")
-        self.assertIsNone(self.store.ask())
-
         self.assertEqual(self.pass_over("a"), 5)
         self.assertFalse(self.outage.paused())
         self.errors["b"] = self.errors["a"].replace("results", "redis")
@@ -298,23 +292,77 @@ class GiveBacks(Base):
         self.attempt("a")
         self.recover()
 
-        self.store.note_failure, self.store.disconnect = lambda _: opened_at, mock.Mock()
+        self.store.opened_at, self.store.disconnect = lambda: opened_at, mock.Mock()
         self.assertEqual(self.attempt("b"), 5)
         self.store.disconnect.assert_called_once()
 
 
 class Checks(Base):
-    def test_ordinary_failures(self) -> None:
-        self.probe.side_effect = None
-        for number in range(300):
-            self.assertIsNone(self.attempt(str(number), KeyError(number)))
-            self.clock.now += 0.01
-        self.assertEqual(self.probe.call_count, 3)
+    def test_own_failure_in_an_outage(self) -> None:
+        running = self.start("a")
+        self.assertIsNone(self.attempt("b", TimeoutError()))
+        self.probe.assert_not_called()
 
-        self.attempt("a", OSError(1, "harmless"))
+        self.assertEqual(self.attempt("c"), 5)
+        self.assertIsNone(self.finish(running, OperationalError(1213, "deadlock")))
+        self.assertEqual(self.probe.call_count, 1)
+
+    def test_only_the_blamed_kind_is_checked(self) -> None:
+        backend = _stores.Redis(None)
+        backend._probe, self.store.hint = mock.Mock(side_effect=ConnectionError), "database"
+        self.boot_with(backend, self.store)
+        self.attempt("a", type("ConnectionError", (Exception,), {"__module__": "redis.exceptions"})())
+        self.probe.assert_not_called()
+        self.assertIn("waiting for results", self.errors["a"])
+
+        self.attempt("b")
+        self.assertIn("waiting for database", self.errors["b"])
+        self.probe.side_effect = None
+        self.store.ask()
+        self.assertIsNone(self.attempt("c"))
+
+    def test_replica(self) -> None:
+        self.probe.side_effect = _stores.ReadOnly("it is read-only")
+        self.assertIsNone(self.attempt("a"))
+        self.assertEqual(self.attempt("b", REFUSED), 5)
+        self.assertEqual(self.pass_over("c", acks_late=False), 5)
+        self.assertIsNone(self.attempt("a"))
+
+        self.boot()
+        self.probe.side_effect = _stores.ReadOnly("it is read-only")
+        self.errors["a"] = "waiting for results: refused\ngive-back 1 at 1800001000"
+        self.assertEqual([self.pass_over(name) for name in "abab"], [0, 5, 0, 5])
+        self.assertEqual(self.probe.call_count, 2)
+
+    def test_primary_that_returns_as_a_standby(self) -> None:
+        self.attempt("a")
+        self.probe.side_effect = _stores.ReadOnly("it is read-only")
+        with self.assertLogs("qserver"):
+            self.watch(0.5)
+        self.assertEqual((self.outage.paused(), self.pass_over("a")), (False, 0))
+        self.assertEqual((self.attempt("a", REFUSED), self.pass_over("a")), (10, 10))
+        self.recover()
+        self.assertEqual(self.pass_over("a"), 0)
+
+    def test_killed_child(self) -> None:
+        def hang() -> None:
+            self.clock.now += 3
+            raise TimeoutError
+
+        request = self.start("a")
+        self.assertIsNone(self.outage.excuse_kill(request, ""), "a stopped store holds up no task")
+        self.assertEqual(self.outage.down(), [])
+
+        self.probe.side_effect = hang
+        self.assertTrue(self.outage.excuse_kill(request, ""))
+        self.recover()
+        self.assertTrue(self.outage.excuse_kill(request, ""), "its connection has not recovered")
+        self.assertIsNone(self.outage.excuse_kill(self.start("b"), ""))
+
         self.probe.side_effect = ConnectionError
-        self.assertIsNone(self.attempt("b", OSError(1, "harmless")))
-        self.assertEqual(self.attempt("c", OSError(5, "another kind")), 5)
+        request, excuses = self.start("c"), []
+        _backend._waiting(lambda _: excuses.append(self.outage.excuse_kill(request, "")), True)(self.app.backend)
+        self.assertTrue(excuses[0], "Celery repeats a write to a stopped Redis")
 
     def test_own_connection_is_the_last_one(self) -> None:
         self.store.disconnect = lambda _: self.probe.reset_mock(side_effect=True)
@@ -322,27 +370,22 @@ class Checks(Base):
         self.assertFalse(self.outage.paused())
 
     def test_read_only_postgresql(self) -> None:
-        for source, always_written, takes_writes, wanted in (
+        for source, always_written, writes, wanted in (
             ("configuration file", False, False, None),
             ("configuration file", False, True, "it is read-only"),
             ("user", False, True, None),
             ("user", True, True, "it is read-only"),
         ):
-            with self.subTest(source=source, always_written=always_written, takes_writes=takes_writes):
+            with self.subTest(source=source, always_written=always_written, writes=writes):
                 cursor = mock.Mock(**{"fetchall.return_value": [("on", "on", source)]})
-                self.store.status.takes_writes = takes_writes
                 self.store._probe = partial(_stores._probe_sql, "postgresql", cursor, always_written)
-                self.assertEqual(self.store.ask(), wanted)
+                self.assertEqual(self.store.ask(writes), wanted)
 
     def test_read_only_mysql(self) -> None:
         for value, wanted in ("OFF", None), ("0", None), ("ON", "it is read-only"), ("1", "it is read-only"):
             cursor = mock.Mock(**{"fetchall.return_value": [("innodb_read_only", value), ("read_only", "OFF")]})
             self.store._probe = partial(_stores._probe_sql, "mysql", cursor, True)
-            self.assertEqual(self.store.ask(), wanted, value)
-
-    def test_backend_that_never_permitted_the_probe(self) -> None:
-        backend = type("Forbidding", (BaseBackend,), {"_get_task_meta_for": mock.Mock(side_effect=PermissionError)})
-        self.assertIsNone(_stores.OtherBackend(backend(self.app)).ask())
+            self.assertEqual(self.store.ask(writes=True), wanted, value)
 
     def test_backend_that_logs_in_through_a_callback(self) -> None:
         from celery.backends.database import DatabaseBackend
@@ -365,224 +408,46 @@ class Checks(Base):
         self.assertIsNone(_stores.SQLAlchemy(backend).ask())
 
 
-class DjangoCase(Base):
-    """A stand-in for Django, whose server accepts the pairs of database and user in self.accepted."""
+class Django(Base):
+    """Uses a stand-in for Django, whose server accepts the databases in self.accepted."""
 
     def setUp(self) -> None:
         super().setUp()
         test, receivers = self, []
 
         class Connection:
-            vendor, errors_occurred, in_atomic_block, connection = "postgresql", False, False, None
+            vendor, in_atomic_block, close = "postgresql", False, mock.Mock()
 
             def __init__(self, settings: dict[str, object], alias: str) -> None:
-                self.settings_dict, self.alias, self.execute_wrappers = settings, alias, []
-
-            def close(self) -> None:
-                self.connection = None
+                self.settings_dict = settings
 
             def cursor(self) -> mock.Mock:
-                if (self.settings_dict["NAME"], self.settings_dict["USER"]) not in test.accepted:
-                    self.errors_occurred = True
-                    raise ConnectionError("refused")
-                if test.full:
-                    self.errors_occurred = True
-                    raise DatabaseError('FATAL:  too many connections for role "boot"')
-
-                self.connection = object()
+                if self.settings_dict["NAME"] not in test.accepted:
+                    raise LOST
                 for receiver in receivers:
                     receiver(connection=self)
-                return mock.Mock(**{"fetchall.return_value": [(test.read_only, "off", "default")]})
+                return mock.Mock(**{"fetchall.return_value": []})
 
-        self.full, self.read_only = False, "off"
-        self.accepted = {("app", "boot")}
-        self.settings = {"HOST": "db", "PORT": 1, "NAME": "app", "USER": "boot", "PASSWORD": "", "OPTIONS": {}}
-        self.connection = Connection(self.settings, "default")
+        self.accepted = {"app"}
+        self.connection = Connection({"NAME": "app", "OPTIONS": {}}, "default")
         self.enterContext(mock.patch.dict(sys.modules, {
             "django.db": SimpleNamespace(connections={"default": self.connection}),
             "django.db.backends.signals": mock.Mock(**{"connection_created.connect": receivers.append}),
         }))
-        self.store = _stores.DefaultDatabase()
-
-    def use(self, **settings: object) -> None:
-        """Runs a task that connects with other settings."""
-        self.settings.update(settings)
-        try:
-            self.connection.cursor()
-        except ConnectionError as error:
-            self.store.note_failure(error)
-
-
-class Django(DjangoCase):
-    def test_disabled_login_of_a_tenant(self) -> None:
-        self.use(USER="disabled")
-        self.assertIsNone(self.store.ask())
-
-        self.accepted = {("app", "renewed")}
-        self.use(USER="renewed")
-        self.use(USER="disabled")
-        self.assertIsNone(self.store.ask(), "the login of the start has expired")
-
-        self.accepted = set()
-        self.assertEqual(self.store.ask(), "ConnectionError: refused")
-
-    def test_renewed_login(self) -> None:
-        self.use()
-        self.accepted = {("app", "renewed")}
-        self.settings["USER"] = "renewed"
-        self.assertIsNone(self.store.ask())
-
-        self.use(HOST="elsewhere", USER="stranger")
-        self.assertIsNone(self.store.ask())
-
-    def test_login_that_a_child_has_renewed(self) -> None:
-        self.accepted = {("app", "renewed")}
-        if not (child := os.fork()):
-            try:
-                self.use(USER="renewed")
-            finally:
-                os._exit(0)
-        os.waitpid(child, 0)
-        self.assertIsNone(self.store.ask())
-
-    def test_tenants_on_the_same_server(self) -> None:
-        for configured in {("app", "boot")}, set():  # the second is a placeholder
-            self.setUp()
-            self.use(HOST="elsewhere", NAME="tenant")
-            self.assertFalse(self.store.status.used)
-
-            self.accepted = set()
-            self.use(HOST="db")
-            self.assertTrue(self.store.status.used)
-            self.assertEqual(self.store.ask(), "ConnectionError: refused")
-
-            self.accepted = {("tenant", "boot"), *configured}
-            self.use(NAME="dropped")
-            self.assertIsNone(self.store.ask(), configured)
-
-    def test_tenant_does_not_stand_in_for_a_database_that_exists(self) -> None:
-        self.use()
-        self.accepted = {("tenant", "boot")}
-        self.use(NAME="tenant")
-        self.assertEqual(self.store.ask(), "ConnectionError: refused")
-
-    def test_bad_query_does_not_show_a_stale_connection(self) -> None:
-        self.use()
-        self.connection.errors_occurred = True
-        self.assertLess(self.store.note_failure(ConnectionError()), float("inf"))
-        self.assertEqual(self.store.note_failure(type("ProgrammingError", (Exception,), {})()), float("inf"))
-
-
-class DjangoOutages(DjangoCase):
-    def setUp(self) -> None:
-        super().setUp()
+        self.store = _stores.DefaultDatabase("default")
         self.boot_with(None, self.store)
 
-    def query(self, sql: str = "SELECT 1") -> None:
-        for wrapper in self.connection.execute_wrappers:
-            wrapper(mock.Mock(), sql, None, False, {"connection": self.connection})
+    def test_dropped_tenant(self) -> None:
+        self.connection.settings_dict["NAME"] = "dropped"
+        self.assertIsNone(self.attempt("a"))
 
-    def blip(self, task_id: str) -> None:
-        """Fails a task while the database restarts."""
-        accepted, self.accepted = self.accepted, set()
-        self.use()
-        self.assertTrue(self.attempt(task_id, DatabaseError()))
-        self.accepted, self.connection.errors_occurred = accepted, False
-
-    def test_own_connections_fill_the_limit(self) -> None:
-        self.blip("a")
-        self.use()
-        self.full = True
-        with self.assertLogs("qserver"):
-            self.watch(2)
-
-        self.assertEqual(self.pass_over("a"), 0)
-        self.assertEqual(self.pass_over("b", acks_late=False), 0)
-        self.assertIsNone(self.attempt("c", ValueError()))
-
-    def test_shortage_of_connections(self) -> None:
-        self.use()
-        self.full = True
-        self.assertEqual(self.attempt("a", DatabaseError()), 5, "another child's connection does not help it")
-
-        self.clock.now += 2
-        self.succeed()
-        self.assertEqual(self.pass_over("a"), 5, "that task needed no database")
-
-        self.query()
-        with self.assertLogs("qserver"):
-            self.watch(2)
-        self.assertEqual(self.pass_over("a"), 0, "an old connection has worked")
-
-        self.connection.close()
-        signals.task_postrun.send(sender=mock.Mock(app=self.app))
-        self.clock.now += 2
-        self.assertEqual(self.pass_over("a"), 5, "that connection is closed")
-
-    def test_replica_that_restarts(self) -> None:
-        self.read_only = "on"
-        self.blip("a")
-        self.assertRegex(self.errors["a"], r"give-back 1 at \d+ for reads$")
-
-        with self.assertLogs("qserver"):
-            self.watch(2)
-        self.assertEqual(self.pass_over("a"), 0)
-
-    def test_primary_that_returns_as_a_standby(self) -> None:
-        self.use()
-        self.query("insert into orders default values")
-        self.blip("a")
-        self.read_only = "on"
-        with self.assertLogs("qserver"):
-            self.watch(2)
-        self.assertEqual(self.pass_over("a"), 5)
-
-    def test_note_that_expects_writes_affects_no_other_task(self) -> None:
-        self.read_only = "on"
-        self.use()
-        self.errors["a"] = _give_backs.GiveBacks("").next_error("database", "refused")
-        self.assertEqual(self.pass_over("a"), 5)
-        with self.assertLogs("qserver") as logs:
-            self.assertEqual(self.watch(2), [(0, "database")])
-        self.assertIn("(it is read-only), so the jobs that need it wait until it does", logs.output[0])
-
-        self.assertEqual(self.pass_over("b", acks_late=False), 0)
-        self.assertIsNone(self.attempt("c", ValueError()))
-        self.assertEqual(self.attempt("a", ValueError()), 10)
-        self.assertRegex(self.errors["a"], r"give-back 2 at \d+$")
-        self.assertFalse(self.outage.paused())
-
-    def test_note_of_an_unused_database_affects_no_other_task(self) -> None:
+    def test_stale_connection_excuses_one_task(self) -> None:
+        self.connection.cursor()
         self.accepted = set()
-        self.errors["a"] = _give_backs.GiveBacks("").next_error("database", "refused")
-        running = self.start("b")
-        self.assertEqual(self.pass_over("a"), 5)
-        self.assertIsNone(self.finish(running, ValueError()))
-        self.assertEqual(self.pass_over("c", acks_late=False), 0)
-
-        self.accepted = {("app", "boot")}
-        self.assertIsNone(self.store.ask())
-        self.assertFalse(self.store.status.used, "a probe is no use")
-
-    def test_early_acks_wait_only_for_a_database_that_was_writable(self) -> None:
-        for sql, delay in ("SELECT 1", 0), ("UPDATE orders SET paid = true", 5):
-            self.setUp()
-            self.use()
-            self.query(sql)
-            self.read_only, self.connection.errors_occurred = "on", True
-            self.assertEqual(self.attempt("a", DatabaseError(1290, "read-only")), 5)
-            self.assertEqual(self.pass_over("b", acks_late=False), delay, sql)
-
-    def test_note_names_the_store_that_the_error_blames(self) -> None:
-        backend = _stores.Redis(None)
-        backend._probe, backend.status.used = mock.Mock(side_effect=ConnectionError), True
-        self.boot_with(backend, self.store)
-        self.assertTrue(self.outage.refuses(backend))
-
-        self.blip("a")
-        self.assertIn("waiting for database", self.errors["a"])
-        self.attempt("b", type("Refused", (Exception,), {"__module__": "redis.exceptions"})())
-        self.assertIn("waiting for results", self.errors["b"])
+        self.assertTrue(self.outage.refuses(self.store))
+        self.accepted = {"app"}
+        self.store.ask()
+        self.assertEqual([self.attempt("a"), self.attempt("b")], [5, None])
 
 
 class Results(Base):
@@ -600,7 +465,7 @@ class Results(Base):
 
         def write(_: object) -> None:
             if self.clock.now < end:
-                raise OSError
+                raise LOST
         return mock.Mock(side_effect=write)
 
     def test_write_is_repeated_although_the_check_fails(self) -> None:
@@ -609,6 +474,11 @@ class Results(Base):
         self.assertLess(self.clock.now - began, 7200 + 61)
         self.assertLess(write.call_count, 130)
         self.assertEqual(self.outage.down(), [])
+
+    def test_result_that_the_store_rejects(self) -> None:
+        write = mock.Mock(side_effect=[OperationalError(1406, "data too long"), None])
+        self.assertRaises(OperationalError, self.store_result, write)
+        self.probe.assert_not_called()
 
     def test_hint_lasts_while_other_tasks_succeed(self) -> None:
         began, seen = self.clock.now, set()
@@ -640,7 +510,7 @@ class Results(Base):
         pool, result = mock.Mock(), mock.Mock(**{"ready.return_value": False})
         kill = pool.on_hard_timeout
         _outage.postpone_time_limits(self.outage, pool, mock.Mock())
-        errors = [type("Timeout", (BaseException,), {"__module__": "gevent.timeout"}), OSError]
+        errors = [type("Timeout", (BaseException,), {"__module__": "gevent.timeout"}), LOST]
 
         def write(_: object) -> None:
             if len(errors) == 1:
@@ -654,7 +524,7 @@ class Results(Base):
 
     def test_outage_soon_after_a_stale_connection(self) -> None:
         self.probe.side_effect = None
-        self.store_result(mock.Mock(side_effect=[OSError, None]))
+        self.store_result(mock.Mock(side_effect=[LOST, None]))
 
         self.probe.side_effect = ConnectionError
         self.store_result(self.fail_for(10))
@@ -662,7 +532,7 @@ class Results(Base):
     def test_result_that_crashes_the_store(self) -> None:
         def crash(_: object) -> None:
             self.probe.side_effect = ConnectionError
-            raise OSError
+            raise LOST
 
         def restart() -> None:
             self.probe.side_effect = None
@@ -671,7 +541,7 @@ class Results(Base):
         write, request = mock.Mock(side_effect=crash), self.start("a")
         self.clock.on_sleep = restart
         with mock.patch.object(_backend, "get_current_task", return_value=SimpleTask(request)):
-            self.assertRaises(OSError, self.store_result, write)
+            self.assertRaises(OperationalError, self.store_result, write)
         self.assertEqual(write.call_count, 6)
         self.assertIsNone(self.finish(request), "another run would crash it six more times")
 
@@ -679,5 +549,5 @@ class Results(Base):
         began = self.clock.now
         self.enterContext(mock.patch.object(_outage, "_POLL", 20))
         self.clock.on_sleep = lambda: self.store_result(lambda _: None)
-        self.assertRaises(OSError, self.store_result, self.fail_for(7200))
+        self.assertRaises(OperationalError, self.store_result, self.fail_for(7200))
         self.assertGreater(self.clock.now - began, 3600)

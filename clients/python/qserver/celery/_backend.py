@@ -12,7 +12,8 @@ from celery._state import get_current_task
 from celery.exceptions import Reject
 
 from .._keeper import log
-from ._outage import SPENT, StoreDown, is_time_limit, outage_of
+from ._faults import is_time_limit
+from ._outage import SPENT, StoreDown, outage_of
 from ._stores import Redis
 
 _NOT_STARTED = "_qserver_not_started"  # an attribute of a task's request
@@ -42,16 +43,17 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
         waited_at = doubted_at = math.inf
         while True:
             began = time.monotonic()
+            if idempotent:
+                store.status.writing_at = began
             try:
                 result = write(backend, *args, **kwargs)
             except (MemoryError, StoreDown):
                 raise
             except BaseException as error:
-                failed = isinstance(error, Exception) or (wait and is_time_limit(error))  # a repeated write can hang
-                if not failed or store.in_transaction():
+                summary = store.blame(error) if isinstance(error, Exception) else None
+                if not (summary or (wait and is_time_limit(error))) or store.in_transaction():  # a repeated write can hang
                     raise
 
-                store.status.used = True
                 store.disconnect(backend)
                 if not outage.refuses(store):
                     if reconnected or not (idempotent or isinstance(store, Redis)):  # Redis keeps a chord in a set
@@ -61,8 +63,8 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
 
                 request = getattr(get_current_task(), "request", None)
                 if _is_start(*args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
-                    if outage.excuses(request, error):
-                        raise StoreDown.after(error) from error
+                    if down := outage.give_back(request, store, summary or ""):
+                        raise down from error
                     raise
 
                 relapses += recovered
@@ -83,7 +85,6 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
             else:
                 if idempotent:  # for most backends, a chord's update writes nothing
                     store.status.accepted_at = max(store.status.accepted_at, began)
-                    store.status.held_at = time.monotonic()
                 return result
 
     return wait_and_write

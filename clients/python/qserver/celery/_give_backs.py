@@ -7,11 +7,12 @@ import re
 import time
 
 from .._commands import MAX_REASON
+from ._faults import READ_ONLY
 
 WAITS = 60, 240, 960, 3840, 18000  # seconds after each give-back, until the task runs in spite of the check
 DELAYS = 5, 10, 15, 20, 25  # seconds until a worker looks at it again
-_MAX_SUMMARY = 170  # characters
-_NOTE = re.compile(r"(?:\A|\n)waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)( for reads)?\Z", re.ASCII)
+MAX_SUMMARY = 170  # characters
+_NOTE = re.compile(r"(?:\A|\n)waiting for (\w+): (.*)\ngive-back ([1-5]) at (\d+)(?: for reads)?\Z", re.ASCII)
 
 
 class GiveBacks:
@@ -20,9 +21,9 @@ class GiveBacks:
         note = _NOTE.search(error)
         self.earlier_error = error[:note.start()] if note else error
         self.store = note[1] if note else None  # the hint of the store that it waits for
-        self.count = int(note[2]) if note else 0
-        self.time = int(note[3]) if note else 0  # Unix time of the last one
-        self.expects_writes = bool(note and not note[4])  # a worker that gave it back had reason to
+        self.count = int(note[3]) if note else 0
+        self.time = int(note[4]) if note else 0  # Unix time of the last one
+        self.writes = bool(note and READ_ONLY.search(note[2]))  # the store has refused its write
         self.next = self.count + 1 if self.count < len(WAITS) else None  # the number of the next one, if any is left
 
     def waits(self, succeeded_at: float) -> bool:
@@ -37,18 +38,12 @@ class GiveBacks:
         spared = self.count == len(WAITS) and int(succeeded_at) <= self.time
         return spared or time.time() < self.time + WAITS[self.count - 1]
 
-    def next_error(self, store: str, error: str, for_reads: bool = False) -> str:
-        """Returns the task's error with the next note. An earlier error stays in front, because other code reads it.
-
-        for_reads says that this worker has no reason to expect that the store takes writes.
-        """
+    def next_error(self, store: str, error: str) -> str:
+        """Returns the task's error with the next note. An earlier error stays in front, because other code reads it."""
         summary = error.partition("\n")[0]
-        if len(summary) > _MAX_SUMMARY:
-            summary = summary[:_MAX_SUMMARY] + "..."
+        if len(summary) > MAX_SUMMARY:
+            summary = summary[:MAX_SUMMARY] + "..."
 
-        suffix = " for reads" if for_reads and not self.expects_writes else ""
-        text = f"waiting for {store}: {summary}\ngive-back {self.next} at {int(time.time())}{suffix}"
-        note = text.encode(errors="replace")
-
+        note = f"waiting for {store}: {summary}\ngive-back {self.next} at {int(time.time())}".encode(errors="replace")
         earlier = self.earlier_error.encode(errors="replace")[:MAX_REASON - len(note) - 1]
         return (earlier + b"\n" + note if earlier else note).decode(errors="ignore")

@@ -22,18 +22,16 @@ from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_bat
 from ._canceled_tasks import end_canceled
 from ._cancellation import PROPERTY
 from ._channel import Channel, Delivery
-from ._give_backs import GiveBacks
 from ._internals import check_worker
 from ._ledger import ledger
 from ._listener import Control
-from ._outage import SPENT, WRITES_TO, Outage, postpone_time_limits
+from ._outage import SPENT, Outage, postpone_time_limits
 from ._results import ResultReads
 from ._signals import defer_shutdown_handlers
 from ._tasks import adapt_task, give_backs_of, has_own_strategy, mix_in
 from ._transport import Transport
 
 _IN_PROCESS_POOLS = {f"celery.concurrency.{name}" for name in ("solo", "thread", "gevent", "eventlet")}
-_NO_GIVE_BACKS = GiveBacks(None)
 
 
 def adapt(worker: Any) -> None:
@@ -127,9 +125,7 @@ class Consumer(consumer.Consumer):
         if not drop_if_lost(request):
             message = request.message
             properties = request.request_dict["properties"]
-            give_backs = give_backs_of(request) if message.job.previous_error else _NO_GIVE_BACKS
-            properties[SPENT] = not give_backs.next
-            properties[WRITES_TO] = give_backs.store if give_backs.expects_writes else None
+            properties[SPENT] = bool(message.job.previous_error) and not give_backs_of(request).next
             properties[PROPERTY] = message.channel.lease_label(message.job)
             message.committed = not self._pool_checks_starts
             send(request)

@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from celery import Celery, Task
+from celery import Celery, Task, signals
 from celery.backends.cache import CacheBackend
 from celery.exceptions import Ignore
 
@@ -18,30 +18,31 @@ def log(event: str) -> None:
         file.write(f"{event}\n".encode())
 
 
-def write(event: str) -> None:
-    if os.path.exists(os.environ["TEST_LOG"] + ".down"):
-        raise ConnectionError("the database is down")
-    log(event)
-
-
 class Database(CacheBackend):
     """Like Celery's database backends, it raises during an outage."""
 
+    def write(self, event: str) -> None:
+        if os.path.exists(os.environ["TEST_LOG"] + ".down"):
+            raise ConnectionError("the database is down")
+        log(event)
+
+    def time_out(self) -> None:
+        raise TimeoutError("its own query is too slow")
+
     def _store_result(self, task_id: str, result: object, state: str, *args: object, **kwargs: object) -> None:
-        write(f"{task_id} {state}")
+        self.write(f"{task_id} {state}")
 
     def _get_task_meta_for(self, task_id: str) -> dict[str, object]:
         if os.path.exists(os.environ["TEST_LOG"] + ".unreadable"):
             Path(os.environ["TEST_LOG"] + ".refused").touch()
             raise ConnectionError("the database is down")
-        Path(os.environ["TEST_LOG"] + ".read").touch()
         return super()._get_task_meta_for(task_id)
 
     def exception_safe_to_retry(self, exc: Exception) -> bool:
         return isinstance(exc, ConnectionError)
 
     def on_chord_part_return(self, request: object, *args: object, **kwargs: object) -> None:
-        write("chord updated")
+        self.write("chord updated")
 
 
 app = Celery("plain", backend="plain:Database+memory://")
@@ -49,6 +50,15 @@ app.conf.update(json.loads(os.environ.get("TEST_SETTINGS", "{}")))
 tracked = app.task(log, name="tracked", track_started=True)
 untracked = app.task(log, name="untracked")
 unstored = app.task(log, name="unstored", ignore_result=True)
+
+
+def write(event: str) -> None:
+    app.backend.write(event)
+
+
+@signals.worker_ready.connect
+def announce_start(**_: object) -> None:
+    Path(os.environ["TEST_LOG"] + ".ready").touch()
 
 
 @app.task(name="dependent", ignore_result=True)
@@ -80,7 +90,33 @@ def crashing() -> None:
 @app.task(name="faulty", ignore_result=True)
 def faulty() -> None:
     log("faulty runs")
-    raise KeyError("its own fault")
+    app.backend.time_out()
+
+
+class Reporting(Task):
+    def on_failure(self, *_: object) -> None:
+        write("failure reported")
+
+
+def declined(task: Task, ending: str) -> None:
+    """Fails on a payment API, and needs no store."""
+    log(f"{ending} {task.request.retries}")
+    try:
+        raise ConnectionRefusedError(ending) if ending == "expected" else TimeoutError(ending)
+    except TimeoutError as error:
+        if ending == "ignored":
+            raise Ignore
+        raise task.retry(exc=error, countdown=0) if ending == "retried" else error
+
+
+app.task(declined, name="declined", bind=True, throws=(ConnectionRefusedError,), max_retries=1, ignore_result=True)
+app.task(declined, name="declined and stored", bind=True, throws=(ConnectionRefusedError,))
+
+
+@app.task(name="reported", base=Reporting, ignore_result=True)
+def reported() -> None:
+    log("reported 0")
+    raise KeyError("reported")
 
 
 @app.task(name="slow", ignore_result=True)
