@@ -1,6 +1,7 @@
 """A Celery worker with each of the pools."""
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -72,18 +73,34 @@ class Pool:
         self.assertEqual(self.client.batch_info(batch).pending, 1)
 
     @only("threads", reason="the pool makes no difference")
-    def test_retry_that_is_a_new_message(self):
-        """The proxy makes the server refuse a retry in place, as 1.9 does."""
-        proxy, other = self.enterContext(Proxy(SERVER)), self.queue + "-other"
-        self.start("-f", self.dir / "output", QSERVER_URL=proxy.url)
-        for options, queue in ({"queue": other}, other), ({}, self.queue):
-            self.send(tasks.postponed, options, qserver_group="g", qserver_group_limit="ordered", qserver_key="k")
-            self.eventually(lambda: self.client.counts(queue).delayed, 1)
-            self.wait_counts(delayed=queue == self.queue)
-            [copy] = SERVER.api(f"queues/{queue}/messages?state=delayed")["messages"]
-            self.assertEqual((copy["group"], copy.get("key", "")), ("g", ""))
-            proxy.rewrite = lambda data: data.replace(b" Lerror=", b" Lunknown=")
-        self.assertEqual((self.dir / "output").read_text().count("loses its place"), 2)
+    def test_retry_into_another_queue_is_a_new_message(self):
+        other = self.queue + "-other"
+        self.start("-f", self.dir / "output")
+        self.send(tasks.postponed, {"queue": other}, qserver_group="g", qserver_group_limit="ordered", qserver_key="k")
+        self.eventually(lambda: self.client.counts(other).delayed, 1)
+        self.wait_counts()
+        [copy] = SERVER.api(f"queues/{other}/messages?state=delayed")["messages"]
+        self.assertEqual((copy["group"], copy.get("key", "")), ("g", ""))
+        self.assertEqual((self.dir / "output").read_text().count("loses its place"), 1)
+
+    @only("threads", reason="the pool makes no difference")
+    def test_refused_retry_is_no_new_message(self):
+        self.api("settings", "PATCH", {"max_deliveries": 2})
+        proxy = self.enterContext(Proxy(SERVER))
+        proxy.rewrite = lambda data: data.replace(b" Lerror=", b" Lunknown=")
+        self.send(tasks.postponed, qserver_key="k")
+        self.start(QSERVER_URL=proxy.url)
+        self.wait_counts(delayed=1)
+        [retry] = self.api("messages?state=delayed")["messages"]
+        self.assertEqual((retry.get("key"), retry.get("error", "").partition(":")[0]), ("k", "RetryRefused"))
+
+    @only("prefork", "gevent", reason="the pool cannot stop a task")
+    def test_time_limit_after_a_retry(self):
+        self.send(tasks.lingers, "first", time_limit=600)
+        self.start()
+        self.eventually(lambda: self.runs("second") + self.client.counts(self.queue).dead, 1)
+        self.assertEqual((self.runs("first"), self.runs("second")), (1, 1))
+        self.wait_counts()
 
     @only("threads", reason="the pool makes no difference")
     def test_retry_is_not_sent_without_the_rest_of_its_bulk(self):
@@ -109,19 +126,36 @@ class Pool:
         self.start("-f", self.dir / "output", TEST_OPTIONS='{"lease": 600}')
         for name, task, end, want in (
             ("canceled", tasks.retries_late, cancel, [1, 0]),
-            ("lost", tasks.retries_late, lose, [1, 1]),
+            ("lost", tasks.retries_late, lose, [1, 0]),
+            ("moved", tasks.retries_late, lose, [1, 0]),
             ("redelivered", tasks.retries_late, redeliver, [1, 1]),
             ("both", tasks.retries_late, lambda: (redeliver(), cancel()), [1, 0]),
             ("early", tasks.retries_early, self.wait_counts, [1, 1]),
             ("acked", tasks.retries_acked, self.wait_counts, [1, 1]),
         ):
-            self.send(task, name, f"wait {self.dir}/{name}", qserver_key="k")
+            options = {"queue": self.queue + "-other"} if name == "moved" else {}
+            self.send(task, name, f"wait {self.dir}/{name}", options, qserver_key="k")
             self.eventually(lambda: self.runs(f"{name} 0"), 1)
             end()
             (self.dir / name).touch()
             self.eventually(lambda: self.runs(f"{name} retried"), want[0])
             self.wait_counts()
             self.eventually(lambda: (name, [self.runs(f"{name} {retries}") for retries in (0, 1)]), (name, want))
+        self.assertEqual((self.runs("lost 1"), sum(self.client.counts(self.queue + "-other"))), (0, 0))
+
+    @only("threads", reason="the pool makes no difference")
+    def test_task_is_neither_forked_nor_acked_if_its_retry_misses(self):
+        """The first retry gets a stale receipt, as if it had come just before the worker took over a new delivery."""
+        def spoil(data):
+            stale = b" Lerror=" in data and self.runs("missed 0") == 1
+            return re.sub(rb" C\d+ L", b" C999999999999999 L", data) if stale else data
+
+        proxy = self.enterContext(Proxy(SERVER))
+        proxy.rewrite = spoil
+        self.send(tasks.retries_late, "missed", "", {})
+        self.start(QSERVER_URL=proxy.url)
+        self.wait_counts()
+        self.assertEqual([self.runs(f"missed {retries}") for retries in (0, 1)], [2, 1])
 
     def test_outcomes_and_shutdown(self):
         for body in "fail boom", "exit":

@@ -1,9 +1,9 @@
 """Tells a running task whether it was canceled, and keeps Task.retry from bringing it back.
 
 The worker learns of a cancellation when it extends the lease, and marks it in the ledger. A task that raises, or is
-about to send a successor, also asks the server. Only the answer "canceled" counts: if the reservation is merely
-missing, the successor may be all that remains of the task. Once a successor is sent, it carries the task's ID and its
-place in a chord, so a cancellation of the old message has no effect.
+about to send a successor, also asks the server. Only the answer "canceled" counts: a task that was acked early has no
+reservation either. Once a successor is sent, it carries the task's ID and its place in a chord, so a cancellation of
+the old message has no effect.
 """
 
 from collections.abc import Callable, Iterator
@@ -86,9 +86,15 @@ def _is_canceled(request: Any, ask: Callable[[Lease], object]) -> bool:
 
 
 @cache
-def _pool_of(app: Any) -> Pool:
+def _reader_of(app: Any) -> Client:
     with app.connection_for_read() as connection:
-        return question_pool(connection.transport.qserver.url)
+        client: Client = connection.transport.qserver
+        return client
+
+
+@cache
+def _pool_of(app: Any) -> Pool:
+    return question_pool(_reader_of(app).url)
 
 
 def was_canceled(task: Any, briefly: bool = False) -> bool:
@@ -99,6 +105,13 @@ def was_canceled(task: Any, briefly: bool = False) -> bool:
         return ask_briefly(pool, question) if briefly else pool.once([question])[0]
 
     return _is_canceled(task.request, ask)
+
+
+def is_lost(task: Any, lease: Lease) -> bool:
+    """Reports whether the task's reservation has ended. In an outage it raises, as publishing would."""
+    client = _reader_of(task.app)
+    reply = client._pool.call(lease.question(client.url))
+    return bool(reply[0][0] != b"HD") or commands.says_canceled(reply)
 
 
 @contextmanager

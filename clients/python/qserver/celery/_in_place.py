@@ -1,14 +1,18 @@
 """Writes a retry into its task's own message, which so keeps its key, its place in an ordered group and its batch.
 
 That ends the reservation, so the retry is withheld until the task's function has returned. The process that ran the
-task then sends it, before Celery stores a state. If the server does not take it, it is sent as a new message.
+task then sends it, before Celery stores a state. If the reservation is gone, it sends nothing, because the server
+delivers the task again.
 """
 
+import pickle
 import time
 import traceback
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from functools import cache, partial, wraps
 from typing import Any, Self
 
@@ -18,15 +22,14 @@ from celery.exceptions import Ignore, Reject, Retry
 from .. import _commands as commands
 from .._keeper import log
 from ..client import Client
-from ..errors import Refused
 from ..records import GroupedMessage
 from ._bulk import after_bulk
-from ._cancellation import Lease, carries_id, known_canceled, lease_of, note_continued, server_of
+from ._cancellation import Lease, carries_id, is_lost, known_canceled, lease_of, note_continued, server_of, was_canceled
 from ._ledger import ledger
 from ._reasons import reason_for, reason_for_retry
 
-Rewrite = Callable[[GroupedMessage], bool]  # tries to put a message in the place of the running task's
-Send = Callable[[Rewrite | None], None]  # publishes a message, unless the Rewrite takes it
+Take = Callable[[GroupedMessage], bool]  # reports whether it has dealt with a message
+Send = Callable[[Take | None], None]  # publishes a message, unless the Take deals with it
 
 
 class _Run:
@@ -39,7 +42,7 @@ class _Run:
     def __init__(self, task: Any, request: Any) -> None:
         self.task, self.request = task, request
         self.started_at = time.monotonic()
-        self.withheld: list[tuple[Client, Send]] = []
+        self.withheld: list[tuple[Lease, Client, Send]] = []
 
     def __enter__(self) -> Self:
         self._token = _current.set(self)
@@ -59,7 +62,7 @@ _current: ContextVar[_Run | None] = ContextVar("qserver_run", default=None)
 def withholding_retries(task: Any, request: Any) -> AbstractContextManager[_Run]:
     """Sends the task's retries when the outermost such block ends. Like Task.retry, it raises Reject if it cannot.
 
-    It sends none if the task is killed, because the worker then releases or buries the message.
+    It sends none if the task is killed, because the worker then settles the message. See send_saved_retry.
     """
     if (outer := _current.get()) and outer.request is request:
         return nullcontext(outer)
@@ -87,26 +90,59 @@ def watch_retries() -> None:
     Task.retry = retry
 
 
+@contextmanager
+def retrying_at_once(task: Any, request: Any) -> Iterator[None]:
+    """Lets the worker's main process send the retry of a task whose own process is gone."""
+    task.request_stack.push(request)
+    try:
+        with _Run(task, request) as run:
+            run.retrying = run.ended = True
+            yield
+    finally:
+        task.request_stack.pop()
+
+
+def send_saved_retry(request: Any, client: Client, seconds: float) -> bool:
+    """Sends the retry that a killed task has withheld, and reports whether there was one."""
+    if not (lease := lease_of(request)) or not (data := ledger().saved(lease.claim)):
+        return False
+    _rewrite(lease, client, pickle.loads(data), "TimeLimitExceeded: the task was killed after it had retried", seconds)
+    return True
+
+
 def withhold(client: Client, queue: str, group: str | None, message: dict[str, Any], send: Send) -> bool:
-    """Takes over a message if it is the running task's retry into its own queue and group, and reports whether it is."""
+    """Takes over a message if it is the retry of a running task that was not acked, and reports whether it is."""
     run = _current.get()
     if not run or not run.retrying or not carries_id(run.task, message) or not (lease := lease_of(run.request)):
         return False
 
-    own = lease.server, lease.queue, (run.request.headers or {}).get("qserver_group")
-    reserved = run.task.acks_late and ledger().receipt(*lease.claim)
-    if not reserved or own != (server_of(client.url), queue, group):
-        _report_lost_place(lease, "it names another queue or group" if reserved else "it was acked early")
+    if not run.task.acks_late or _acked(lease):
+        _report_lost_place(lease, "it was acked early")
         return False
 
-    after_bulk(partial(_add, run, client, send))
+    if (lease.server, lease.queue, (run.request.headers or {}).get("qserver_group")) == (server_of(client.url), queue, group):
+        after_bulk(partial(_add, run, lease, client, send))
+    else:
+        _report_lost_place(lease, "it names another queue or group")
+        send(partial(_drop_if_lost, run, lease))
     return True
 
 
-def _add(run: _Run, client: Client, send: Send) -> None:
-    run.withheld.append((client, send))
+def _add(run: _Run, lease: Lease, client: Client, send: Send) -> None:
+    run.withheld.append((lease, client, send))
     if run.ended:  # the bulk() block has outlasted it
         _end(run, None)
+    elif len(run.withheld) == 1:
+        send(partial(_save, lease))
+    else:  # the worker could send only one of them
+        ledger().save(lease.claim, b"")
+
+
+def _save(lease: Lease, message: GroupedMessage) -> bool:
+    if isinstance(message.delay, float | int):
+        message = replace(message, delay=None, at=datetime.now(UTC) + timedelta(seconds=message.delay))
+    ledger().save(lease.claim, pickle.dumps(message))
+    return True
 
 
 def _end(run: _Run, error: Exception | None) -> None:
@@ -114,8 +150,11 @@ def _end(run: _Run, error: Exception | None) -> None:
     run.ended = True
     try:
         while run.withheld:
-            client, send = run.withheld.pop(0)
-            send(None if run.withheld else partial(_rewrite, run, client, _failure(run, error)))
+            lease, client, send = run.withheld.pop(0)
+            if run.withheld:
+                send(partial(_drop_if_lost, run, lease))
+            else:
+                send(partial(_replace, run, lease, client, _failure(run, error)))
     except Exception as refusal:
         raise Reject(refusal, requeue=False)
 
@@ -131,25 +170,39 @@ def _failure(run: _Run, error: Exception | None) -> str | None:
     return reason_for_retry(run.task, retry, "".join(traceback.format_exception(raised)))
 
 
-def _rewrite(run: _Run, client: Client, failure: str | None, message: GroupedMessage) -> bool:
-    lease = lease_of(run.request)
-    if not lease or known_canceled(run.request) or not (receipt := ledger().receipt(*lease.claim)):
-        return False
+def _acked(lease: Lease) -> bool:
+    return not ledger().receipt(*lease.claim) and not ledger().has(lease.claim, "released")
 
-    seconds = time.monotonic() - run.started_at
-    command = commands.retry(client.url.stored_name(message.queue), receipt, message, failure or "", seconds)
-    ledger().mark(lease.claim, "retrying")
-    try:
-        reply = client._pool.call(command)
-    except Refused as refusal:
-        _report_lost_place(lease, f"the server cannot retry it in place ({refusal})")
-        return False
 
-    if reply[0][0] != b"HD":  # the reservation is missing, so a new message may be all that remains of the task
-        return False
-    ledger().mark(lease.claim, "retried")
+def _drop_if_lost(run: _Run, lease: Lease, _message: GroupedMessage) -> bool:
+    """Takes a retry that must be a new message."""
+    lost = ledger().has(lease.claim, "lost") or not ledger().receipt(*lease.claim) or is_lost(run.task, lease)
+    return lost and _drop(run, lease)
+
+
+def _replace(run: _Run, lease: Lease, client: Client, failure: str | None, message: GroupedMessage) -> bool:
+    if known_canceled(run.request) or not _rewrite(lease, client, message, failure or "", time.monotonic() - run.started_at):
+        return _drop(run, lease)
     note_continued(run.request)
     return True
+
+
+def _drop(run: _Run, lease: Lease) -> bool:
+    """Leaves out the retry of a task without a reservation, unless the application's own Request has acked it."""
+    ledger().mark(lease.claim, "lost")
+    return was_canceled(run.task) or not _acked(lease)  # a canceled run now ends as such
+
+
+def _rewrite(lease: Lease, client: Client, message: GroupedMessage, failure: str, seconds: float) -> bool:
+    """Reports whether the reservation was still there."""
+    if ledger().has(lease.claim, "lost") or not (receipt := ledger().receipt(*lease.claim)):
+        return False
+
+    ledger().mark(lease.claim, "retrying")
+    reply = client._pool.call(commands.retry(client.url.stored_name(message.queue), receipt, message, failure, seconds))
+    stored = reply[0][0] == b"HD"
+    ledger().mark(lease.claim, "retried" if stored else "lost")
+    return stored
 
 
 def _report_lost_place(lease: Lease, reason: str) -> None:

@@ -120,7 +120,9 @@ class Prefetcher:
                 self._claims[key] = ledger().claim(receipt)
             return self._claims[key]
 
-    def settle(self, job: Job, command: commands.Outcome, is_ack: bool = False, buries: bool = False) -> None:
+    def settle(
+        self, job: Job, command: commands.Outcome, is_ack: bool = False, buries: bool = False, canceled: bool = False,
+    ) -> None:
         """Reports a job's outcome from any thread. Only the first outcome counts.
 
         Any other outcome than these two releases the job. If that finds it canceled, it appears in canceled.
@@ -134,6 +136,11 @@ class Prefetcher:
             if claim and ledger().has(claim, "retried"):  # the message is now the task's retry
                 self._consumer.settle(self._redeliveries.settle(job, None, self._limit), commands.NO_OUTCOME)
             else:
+                if claim and ledger().has(claim, "lost") and not canceled:  # the message must stand in for its retry
+                    command, is_ack, buries = commands.requeue(job), False, False
+                if claim and not is_ack:
+                    ledger().mark(claim, "released")
+
                 unfinished = not is_ack and not buries and not (claim and ledger().has(claim, "continued"))
                 latest = self._redeliveries.settle(job, command if is_ack else None, self._limit)
                 outcome = command if latest is job else commands.with_receipt(command, latest.receipt)

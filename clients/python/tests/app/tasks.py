@@ -2,6 +2,7 @@
 import json
 import os
 import signal
+import sys
 import threading
 import time
 from functools import partial
@@ -116,12 +117,42 @@ def in_turn(self, way, left):
         handler.log(f"{way} {left} ends")
 
 
-def retry_after_a_wait(self, name, wait):
+@app.task(bind=True)
+def lingers(self, body):
+    """Its first run meets the hard time limit after it has raised a retry."""
+    handler.perform(body.encode())
+    if not self.request.retries:
+        try:
+            raise self.retry(["second"], countdown=0, time_limit=600)
+        finally:
+            expire_time_limit()
+
+
+def expire_time_limit():
+    if os.environ["TEST_POOL"] == "gevent":
+        raise sys.modules["gevent"].Timeout
+    os.kill(os.getppid(), signal.SIGUSR2)
+    time.sleep(3600)
+
+
+@signals.worker_ready.connect
+def expire_time_limits_on_a_signal(sender, **_):
+    def expire():
+        for result in list(sender.pool._pool._cache.values()):
+            if result._accepted:
+                sender.pool._pool.on_hard_timeout(result)
+            else:
+                sender.timer.call_after(0.02, expire)
+
+    signal.signal(signal.SIGUSR2, lambda *_: sender.connection.transport.call_soon(expire))
+
+
+def retry_after_a_wait(self, name, wait, options):
     """It raises nothing, so the worker sees a success."""
     handler.perform(f"{name} {self.request.retries}".encode())
     if not self.request.retries:
         handler.perform(wait.encode())
-        self.retry(countdown=0, throw=False)
+        self.retry(countdown=0, throw=False, **options)
         handler.perform(f"{name} retried".encode())
 
 
