@@ -1,4 +1,4 @@
-"""A result backend that fails, in an application that names the transport only in its broker URL."""
+"""A result backend that fails, in an application that names the transport only in its settings."""
 import json
 import os
 import re
@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock
 
+import kombu
 import redis
 from celery import Celery
 from kombu import Exchange, Queue
@@ -21,7 +22,7 @@ from .network import Proxy
 from .server import Server, binary, environment
 from .support import SERVER, Case
 
-BROKER = f"qserver.celery:Transport+{SERVER.url}"
+BROKER = SERVER.url
 CELERY = "-m", "celery", "-A", "plain"
 
 
@@ -129,7 +130,7 @@ class Outage(OutageCase):
     def test_paused_worker(self) -> None:
         """Its tasks keep their order, it tells the server why it waits, and it obeys remote control."""
         proxy = self.enterContext(Proxy(SERVER))
-        self.broker = f"qserver.celery:Transport+{proxy.url}"
+        self.broker = proxy.url
         self.api("settings", "PATCH", {"group_limit": "ordered"})
         worker = self.start("solo", broker_transport_options={"name": "web-1"})
         self.eventually((self.dir / "log.ready").exists, True)
@@ -356,7 +357,8 @@ class WithoutImport(Case):
         self.assertIn("the task runs", self.log.read_text())
 
     def test_several_urls_and_an_exchange(self) -> None:
-        app = Celery(broker=f"{BROKER};{BROKER}", set_as_current=False)
+        prefix = "qserver.celery:Transport+" if kombu.VERSION[:2] < (5, 7) else ""  # later versions refuse it
+        app = Celery(broker=f"{prefix}{BROKER};{prefix}{BROKER}", set_as_current=False)
         app.conf.task_queues = [Queue(self.queue, Exchange(self.queue, "topic"), "mail.*")]
         with app.connection_for_write() as connection:
             connection.Producer(exchange=Exchange(self.queue, "topic")).publish("body", routing_key="mail.new")

@@ -94,6 +94,15 @@ class Pool:
         [retry] = self.api("messages?state=delayed")["messages"]
         self.assertEqual((retry.get("key"), retry.get("error", "").partition(":")[0]), ("k", "RetryRefused"))
 
+    @only("prefork", reason="the pool has no children")
+    def test_lost_child_that_celery_acks(self):
+        for state in "SUCCESS", "STARTED":
+            self.send(tasks.loses_its_child, task_id=state, qserver_key=state)
+        self.start()
+        self.eventually(lambda: self.client.counts(self.queue)[:2], (0, 0))
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 1, 0))
+        self.assertTrue(self.client.cancel(self.queue, "STARTED"), "the retry must stay the same job")
+
     @only("prefork", "gevent", reason="the pool cannot stop a task")
     def test_time_limit_after_a_retry(self):
         self.send(tasks.lingers, "first", time_limit=600)

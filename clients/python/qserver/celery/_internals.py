@@ -24,6 +24,7 @@ _WORKER = {
     "celery.worker.request:Request": (
         "_announce_revoked _context on_accepted on_timeout on_failure cancel terminate acknowledge reject revoked "
         "_announce_cancelled _already_cancelled _already_revoked"
+        + (" _success_was_stored _retry_worker_lost" if celery.VERSION[:2] >= (5, 7) else "")
     ),
     "celery.worker.consumer:Consumer": (
         "connect call_soon update_strategies create_task_handler on_decode_error on_unknown_message on_unknown_task "
@@ -79,4 +80,4 @@ def _has(owner: str, names: list[str]) -> bool:
 def _unsupported(reason: str) -> ImportError:
     return ImportError(
         f"qserver-client does not support Celery {celery.__version__} with kombu {kombu.__version__}: {reason}. "
-        "Upgrade qserver-client, or install Celery 5.5 or 5.6")
+        "Upgrade qserver-client, or install Celery 5.5, 5.6 or 5.7")

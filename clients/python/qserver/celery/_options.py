@@ -64,7 +64,7 @@ def is_configured(app: Any, setting: str, old_name: str) -> bool:
 
 
 def without_transport(url: str) -> str:
-    """Removes the prefix that has kombu import the transport. kombu removes it only from a connection's first URL."""
+    """Removes the prefix that has kombu before 5.7 import the transport. It removes that only from the first URL."""
     return url and url.removeprefix("qserver.celery:Transport+")
 
 

@@ -46,6 +46,7 @@ class Database(CacheBackend):
 
 
 app = Celery("plain", backend="plain:Database+memory://")
+app.conf.broker_transport = "qserver.celery:Transport"
 app.conf.update(json.loads(os.environ.get("TEST_SETTINGS", "{}")))
 tracked = app.task(log, name="tracked", track_started=True)
 untracked = app.task(log, name="untracked")

@@ -10,6 +10,7 @@ from unittest import mock
 
 import qserver.celery  # noqa: F401
 from celery import Celery, Task, signals
+from celery.backends.base import BaseBackend
 from celery.exceptions import Ignore, Reject, WorkerShutdown
 from celery.worker import state
 from celery.worker.consumer import Consumer
@@ -145,6 +146,40 @@ def expire_time_limits_on_a_signal(sender, **_):
                 sender.timer.call_after(0.02, expire)
 
     signal.signal(signal.SIGUSR2, lambda *_: sender.connection.transport.call_soon(expire))
+
+
+class LosingRequest(Request):
+    """Handles a lost child as Celery 5.7 does."""
+
+    def on_failure(self, exc_info, *args, **kwargs):
+        if self._success_was_stored() or self._retry_worker_lost(exc_info.exception, exc_info):
+            self.acknowledge()
+
+    def _success_was_stored(self):
+        return self.task.backend.get_state(self.id) == "SUCCESS"
+
+    def _retry_worker_lost(self, *_):
+        self.task.signature_from_request(self._context, countdown=3600, retries=1).apply_async()
+        self.acknowledge()
+        return True
+
+
+class Stored(BaseBackend):
+    """A task's ID is its state."""
+
+    def _get_task_meta_for(self, task_id):
+        return {"status": task_id, "result": None}
+
+    def _store_result(self, *_, **__):
+        pass
+
+
+@app.task(
+    Request=Request if hasattr(Request, "_retry_worker_lost") else LosingRequest, backend=Stored(app),
+    retry_on_worker_lost=True, default_retry_delay=3600,
+)
+def loses_its_child():
+    os._exit(1)
 
 
 def retry_after_a_wait(self, name, wait, options):
