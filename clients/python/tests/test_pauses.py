@@ -540,7 +540,7 @@ class Results(Base):
 
         write, request = mock.Mock(side_effect=crash), self.start("a")
         self.clock.on_sleep = restart
-        with mock.patch.object(_backend, "get_current_task", return_value=SimpleTask(request)):
+        with mock.patch.object(Celery, "current_task", SimpleTask(request)):
             self.assertRaises(OperationalError, self.store_result, write)
         self.assertEqual(write.call_count, 6)
         self.assertIsNone(self.finish(request), "another run would crash it six more times")

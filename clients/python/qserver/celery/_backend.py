@@ -8,7 +8,6 @@ from functools import cache, wraps
 from typing import Any
 
 from celery import states
-from celery._state import get_current_task
 from celery.exceptions import Reject
 
 from .._keeper import log
@@ -61,8 +60,8 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
                     reconnected = True  # the connection may have led to a master that has been replaced
                     continue
 
-                request = getattr(get_current_task(), "request", None)
-                if _is_start(*args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
+                request = getattr(backend.app.current_task, "request", None)
+                if _is_start(backend, *args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
                     if down := outage.give_back(request, store, summary or ""):
                         raise down from error
                     raise
@@ -91,10 +90,11 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
 
 
 def _is_start(
-    _id: object = None, result: object = None, state: object = None, *_args: object, request: Any = None, **_: object,
+    backend: Any, _id: object = None, result: object = None, state: object = None, *_args: object, request: Any = None,
+    **_: object,
 ) -> bool:
     """Reports whether a write is Celery's own of STARTED, for a task that can still return to its queue."""
-    task = get_current_task()
+    task = backend.app.current_task
     if not task or task.request is not request or request.is_eager:
         return False
 
@@ -132,7 +132,7 @@ def release_unstarted(backend_class: Any) -> None:
         try:
             return original(backend, *args, **kwargs)
         except Exception as error:
-            if _is_start(*args, **kwargs):
+            if _is_start(backend, *args, **kwargs):
                 setattr(request, _NOT_STARTED, f"cannot store the state STARTED: {type(error).__name__}: {error}")
             raise
 

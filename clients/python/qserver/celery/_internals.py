@@ -1,6 +1,29 @@
-"""Checks for the undocumented parts of Celery that the adapter replaces or uses.
+"""Lists the private or undocumented parts of Celery, kombu and billiard that the adapter uses.
 
-A renamed one would silently disable its override.
+The tables below name the members whose absence stops a producer or a worker, because a renamed one would silently
+disable its override. No signal or setting can replace these uses:
+
+- Wrapped for all brokers: Mailbox._broadcast, Producer.publish, Queue.declare and Connection.ensure_connection.
+- Wrapped in a worker: Task.retry, Task.replace, a task's run, __call__ and before_start, TraceInfo's handlers, and a
+  backend's store_result, _store_result, mark_as_retry and on_chord_part_return. Signals cannot change an outcome.
+- Overridden: the members of Request, Consumer and virtual.Channel, and the pools' on_apply, apply_async,
+  outbound_buffer, on_hard_timeout and _recv_message.
+- Imported: celery._state (get_current_worker_task, _get_active_apps), celery.worker.state, strategy.default,
+  strategy.hybrid_to_proto2, task_has_custom, resolve_all, DEFAULTS, Context, Panel, Pidbox and TRANSPORT_ALIASES.
+- Read: app._preconf, conf.maps, task._orig_run, task.request_stack, a result's _writer, and a child's outq._reader.
+- Used by probes: a backend's _get_task_meta_for, Redis's _create_client and connparams, SQLAlchemy's session_manager
+  with forked and _engines, and the constructor of Django's DatabaseWrapper.
+
+The adapter also relies on this behavior:
+
+- A message's properties reach the task's process, and an exception's attributes return from it.
+- Task.retry publishes with the task's ID before it raises, and turns an error of that into Reject.
+- Task.replace raises Ignore("Replaced by new task").
+- The tracer stores STARTED as {"pid", "hostname"}, lets only Reject and MemoryError escape, and handles an error of
+  its own failure handling as a second failure.
+- The prefork pool forks, and reports a hard time limit to on_failure and on_timeout. gevent's calls only on_timeout,
+  while it handles the Timeout.
+- celery.apps.worker installs the shutdown handlers, and celery-batches passes each batch through flush.
 """
 
 import inspect

@@ -8,7 +8,6 @@ from functools import cache, wraps
 from typing import Any
 
 from celery import states
-from celery._state import get_current_task
 from celery.app.trace import TraceInfo
 from celery.utils.functional import maybe_list
 from kombu.utils.encoding import safe_str
@@ -34,16 +33,15 @@ def _watch_backend(backend_class: Any) -> None:
 
     @wraps(original)
     def store_result(backend: Any, *args: Any, **kwargs: Any) -> Any:
-        _note_result(*args, **kwargs)
+        _note_result(backend.app.current_task, *args, **kwargs)
         return original(backend, *args, **kwargs)
 
     backend_class.store_result = store_result
 
 
 def _note_result(
-    task_id: object = None, result: object = None, state: object = None, *_args: object, **_kwargs: object,
+    task: Any, task_id: object = None, result: object = None, state: object = None, *_args: object, **_kwargs: object,
 ) -> None:
-    task = get_current_task()
     if task and task.request.id == task_id:
         reason = _describe_result(result)[:MAX_REASON] if state == states.FAILURE else None
         setattr(task.request, _REASON, reason)
