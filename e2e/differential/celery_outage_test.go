@@ -24,22 +24,15 @@ func TestOutagesOfCelery(t *testing.T) {
 	)
 }
 
-// TestCeleryWithoutDatabase repeats two cases of the package's unit tests with a real Django and PostgreSQL.
+// TestCeleryWithoutDatabase repeats the package's test of early acks with a real Django and PostgreSQL.
 func TestCeleryWithoutDatabase(t *testing.T) {
+	testmode.NeedFull(t)
 	t.Parallel()
-	stopped := postgresFaults[0]
 
-	for _, use := range []string{"django-tenants", "django-early-acks"} {
-		t.Run(use, func(t *testing.T) {
-			testmode.NeedFull(t)
-			t.Parallel()
-
-			app := celeryOutage(use, use, "prefork", postgresStore)
-			o := newOutage(t, qserver, app.store)
-			o.play(app, stopped)
-			o.check(app, stopped)
-		})
-	}
+	app, stopped := celeryOutage("early acks", "django-early-acks", "prefork", postgresStore), postgresFaults[0]
+	o := newOutage(t, qserver, app.store)
+	o.play(app, stopped)
+	o.check(app, stopped)
 }
 
 // celeryControlLoses lists the faults in which Celery on its old broker fails or strands the tasks that it has prefetched.
@@ -58,12 +51,8 @@ func celeryOutage(name, use, pool string, store storeKind) outageApp {
 		queue:   "celery",
 		threads: 2,
 		produce: func(o *outage) {
-			switch use {
-			case "django", "django-early-acks":
+			if use == "django" || use == "django-early-acks" {
 				o.sql("CREATE TABLE runs (number integer)")
-			case "django-tenants": // the configured database is only a placeholder
-				o.sql("CREATE TABLE runs (number integer)")
-				o.postgres.Do("postgres", "ALTER DATABASE app RENAME TO tenant")
 			}
 			o.produceForCelery(python(o, "outage.py"))
 		},

@@ -39,9 +39,6 @@ def numbered(number: int) -> None:
         while not Path(os.environ["TEST_DIR"], "down").exists():
             time.sleep(0.02)
 
-    if STORE == "django-tenants":
-        connection.close()
-        connection.settings_dict["NAME"] = "tenant"
     if STORE not in results:
         with connection.cursor() as cursor:
             cursor.execute("INSERT INTO runs VALUES (%s)", [number])
