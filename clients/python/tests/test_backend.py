@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from unittest import mock
+from unittest import mock, skipUnless
 
 import kombu
 import redis
@@ -23,6 +23,7 @@ from .server import Server, binary, environment
 from .support import SERVER, Case
 
 BROKER = SERVER.url
+PREFIX = "qserver.celery:Transport+" if kombu.VERSION[:2] < (5, 7) else ""  # later versions refuse it
 CELERY = "-m", "celery", "-A", "plain"
 
 
@@ -342,23 +343,23 @@ class WithoutImport(Case):
             self.assertEqual(result.returncode, 0, f"{call}: {result.stderr}")
         self.wait_counts(ready=1)
 
+    @skipUnless(PREFIX, "only the prefix imports the transport so late")
     def test_gevent_needs_the_import(self) -> None:
         Celery(broker=BROKER, set_as_current=False).send_task("untracked", ["the task runs"], queue=self.queue)
         flags = "-P", "gevent", "-Q", self.queue, "--logfile", self.log
 
-        worker = self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER)
+        worker = self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=PREFIX + BROKER)
         self.eventually(lambda: worker.poll() is not None or "the task runs" in self.log.read_text(), True)
         self.assertEqual(worker.poll(), 1)
         self.assertIn("--include qserver.celery", self.log.read_text())
         self.wait_counts(ready=1)
 
-        self.spawn(*CELERY, "worker", *flags, "--include", "qserver.celery", CELERY_BROKER_URL=BROKER)
+        self.spawn(*CELERY, "worker", *flags, "--include", "qserver.celery", CELERY_BROKER_URL=PREFIX + BROKER)
         self.wait_counts()
         self.assertIn("the task runs", self.log.read_text())
 
     def test_several_urls_and_an_exchange(self) -> None:
-        prefix = "qserver.celery:Transport+" if kombu.VERSION[:2] < (5, 7) else ""  # later versions refuse it
-        app = Celery(broker=f"{prefix}{BROKER};{prefix}{BROKER}", set_as_current=False)
+        app = Celery(broker=f"{PREFIX}{BROKER};{PREFIX}{BROKER}", set_as_current=False)
         app.conf.task_queues = [Queue(self.queue, Exchange(self.queue, "topic"), "mail.*")]
         with app.connection_for_write() as connection:
             connection.Producer(exchange=Exchange(self.queue, "topic")).publish("body", routing_key="mail.new")

@@ -9,6 +9,7 @@ from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import celery
 import qserver.celery
 from celery import Celery
 
@@ -387,7 +388,7 @@ class Pool:
         self.wait_counts()
         worker.stdout.close()
         worker.terminate()
-        self.assertGreater(worker.wait(120), 0)
+        self.assertEqual(worker.wait(120) > 0, celery.VERSION[:2] < (5, 7))  # later versions ignore the error
 
     @only("prefork", reason="the pool has no children")
     def test_shutdown_while_a_result_is_read(self):

@@ -45,7 +45,7 @@ def adapt(worker: Any) -> None:
 def require_adapted(worker: Any) -> None:
     """Stops a worker that has Celery's own consumer, which acks a task before it runs.
 
-    With gevent or eventlet, kombu may import the transport only after worker_init, which is too late.
+    With gevent or eventlet, a URL's prefix imports the transport only after worker_init, which is too late.
     """
     if not isinstance(worker.consumer, Consumer) and isinstance(worker.app.connection_for_read().transport, Transport):
         log.critical(
