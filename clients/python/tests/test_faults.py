@@ -87,7 +87,7 @@ class Faults(unittest.TestCase):
         self.check(Store(None), "connection", unknown_driver, sqlalchemy.exc.TimeoutError())
         self.check(Store(None), "connection", ExceptionGroup("", [KeyError(), caused(KeyError(), psycopg2.OperationalError())]))
         for store in Store(None), Redis(None):
-            self.check(store, "own", django.db.IntegrityError(), sqlalchemy.exc.NoResultFound(), OperationalError())
+            self.check(store, "own", django.db.IntegrityError(2013), sqlalchemy.exc.NoResultFound(), OperationalError())
             self.check(store, "own", ConnectionRefusedError(), TimeoutError(), made("requests.exceptions", "ConnectionError"))
 
     def test_redis(self) -> None:

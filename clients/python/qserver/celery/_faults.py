@@ -16,7 +16,7 @@ _DRIVERS = {"psycopg", "psycopg2", "psycopg_pool", "MySQLdb", "pymysql", "mysql"
 _POSTGRESQL_UNAVAILABLE = "08", "28", "3D000", "53300", "57014", "57P0", "25P03", "25P04"  # prefixes of the SQLSTATE
 _POSTGRESQL_REFUSED = "25006", "53100"
 _MYSQL_UNAVAILABLE = {
-    0, 1152, 1158, 1159, 1160, 1161, 1927, 2002, 2003, 2005, 2006, 2013, 2026, 2055, 4031, 9001, 9002,  # no connection
+    1152, 1158, 1159, 1160, 1161, 1927, 2002, 2003, 2005, 2006, 2013, 2026, 2055, 4031, 9001, 9002,  # no connection
     1044, 1045, 1049, 1129, 1130, 1698, 1862, 3118, 4151,  # the login
     1040, 1203, 1226, 1047, 1053, 1969, 3024,  # too many connections, starting or stopping, a statement's timeout
 }
@@ -61,7 +61,7 @@ def sql_fault(error: BaseException) -> Fault | None:
     number = getattr(error, "errno", None) or next(iter(error.args), None)
     if code := getattr(error, "sqlite_errorcode", 0) & 0xFF:
         return _fault(code in _SQLITE_REFUSED, code in _SQLITE_UNAVAILABLE)
-    if isinstance(number, int):
+    if isinstance(number, int) and number > 0 and _classes(error, *_DRIVERS):
         read_only = number == _MYSQL_OPTION and READ_ONLY.search(str(error))
         return _fault(read_only or number in _MYSQL_REFUSED, number in _MYSQL_UNAVAILABLE)
     if state := getattr(error, "pgcode", None) or getattr(error, "sqlstate", None):
