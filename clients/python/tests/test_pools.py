@@ -206,6 +206,7 @@ class Pool:
     @only("prefork", "threads", reason="one pool of each kind is enough")
     def test_expected_and_retried_failures(self):
         self.send(tasks.expected, "expected")
+        self.send(tasks.stores_its_failure)
         for cause in "exc", "context", "expected", "none":
             self.send(tasks.retried_once, cause)
         self.start()
@@ -213,7 +214,7 @@ class Pool:
         self.wait_counts()
         failures = self.api("failures")["failures"]
         errors = [failure["last_error"].split("\n")[0] for failure in failures]
-        self.assertCountEqual(errors, ["KeyError: 'expected'", "ValueError: busy", "OSError: no route"])
+        self.assertCountEqual(errors, ["KeyError: 'expected'", "LookupError: stored", "ValueError: busy", "OSError: no route"])
 
     @only("prefork", "threads", reason="one pool of each kind is enough")
     def test_last_attempt_calls_the_errback(self):

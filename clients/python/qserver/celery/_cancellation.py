@@ -7,13 +7,14 @@ the old message has no effect.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import cache
+from contextlib import contextmanager, suppress
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from celery._state import get_current_worker_task
 
 from .. import _commands as commands
+from .._connection import Reply
 from .._consumer import ask_briefly, question_pool
 from .._pool import Pool
 from ..client import Client
@@ -86,15 +87,9 @@ def _is_canceled(request: Any, ask: Callable[[Lease], object]) -> bool:
 
 
 @cache
-def _reader_of(app: Any) -> Client:
-    with app.connection_for_read() as connection:
-        client: Client = connection.transport.qserver
-        return client
-
-
-@cache
 def _pool_of(app: Any) -> Pool:
-    return question_pool(_reader_of(app).url)
+    with app.connection_for_read() as connection:
+        return question_pool(connection.transport.qserver.url)
 
 
 def was_canceled(task: Any, briefly: bool = False) -> bool:
@@ -107,28 +102,21 @@ def was_canceled(task: Any, briefly: bool = False) -> bool:
     return _is_canceled(task.request, ask)
 
 
-def is_lost(task: Any, lease: Lease) -> bool:
-    """Reports whether the task's reservation has ended. In an outage it raises, as publishing would."""
-    client = _reader_of(task.app)
-    reply = client._pool.call(lease.question(client.url))
-    return bool(reply[0][0] != b"HD") or commands.says_canceled(reply)
+def ask_publisher(client: Client, lease: Lease) -> Reply | None:
+    """Asks for the task's reservation. In an outage it raises, as publishing would."""
+    with suppress(Refused):  # the login for publishing may lack the permission
+        if lease.server == server_of(client.url):  # another server would not know the receipt
+            return client._pool.call(lease.question(client.url))
+    return None
 
 
 @contextmanager
 def sending(client: Client, message: dict[str, Any]) -> Iterator[bool]:
-    """Surrounds a publish, and yields False if it must be left out. In an outage it raises, as publishing would."""
-    def ask(lease: Lease) -> object:
-        if lease.server != server_of(client.url):  # another server would not know the receipt
-            return None
-        try:
-            return client._pool.call(lease.question(client.url))
-        except Refused:  # the login for publishing may lack the permission
-            return None
-
+    """Surrounds a publish, and yields False if it must be left out."""
     task = get_current_worker_task()
     if not task or not carries_id(task, message):
         yield True
-    elif _is_canceled(task.request, ask):
+    elif _is_canceled(task.request, partial(ask_publisher, client)):
         yield False
     else:
         yield True

@@ -24,7 +24,7 @@ from .._keeper import log
 from ..client import Client
 from ..records import GroupedMessage
 from ._bulk import after_bulk
-from ._cancellation import Lease, carries_id, is_lost, known_canceled, lease_of, note_continued, server_of, was_canceled
+from ._cancellation import Lease, ask_publisher, carries_id, known_canceled, lease_of, note_continued, server_of, was_canceled
 from ._ledger import ledger
 from ._reasons import reason_for, reason_for_retry
 
@@ -124,7 +124,7 @@ def withhold(client: Client, queue: str, group: str | None, message: dict[str, A
         after_bulk(partial(_add, run, lease, client, send))
     else:
         _report_lost_place(lease, "it names another queue or group")
-        send(partial(_drop_if_lost, run, lease))
+        send(partial(_drop_if_lost, run, lease, client))
     return True
 
 
@@ -152,7 +152,7 @@ def _end(run: _Run, error: Exception | None) -> None:
         while run.withheld:
             lease, client, send = run.withheld.pop(0)
             if run.withheld:
-                send(partial(_drop_if_lost, run, lease))
+                send(partial(_drop_if_lost, run, lease, client))
             else:
                 send(partial(_replace, run, lease, client, _failure(run, error)))
     except Exception as refusal:
@@ -174,10 +174,11 @@ def _acked(lease: Lease) -> bool:
     return not ledger().receipt(*lease.claim) and not ledger().has(lease.claim, "released")
 
 
-def _drop_if_lost(run: _Run, lease: Lease, _message: GroupedMessage) -> bool:
+def _drop_if_lost(run: _Run, lease: Lease, client: Client, _message: GroupedMessage) -> bool:
     """Takes a retry that must be a new message."""
-    lost = ledger().has(lease.claim, "lost") or not ledger().receipt(*lease.claim) or is_lost(run.task, lease)
-    return lost and _drop(run, lease)
+    reply = ask_publisher(client, lease)
+    missing = not ledger().receipt(*lease.claim) or (reply is not None and reply[0][0] != b"HD")
+    return (missing or ledger().has(lease.claim, "lost")) and _drop(run, lease)
 
 
 def _replace(run: _Run, lease: Lease, client: Client, failure: str | None, message: GroupedMessage) -> bool:

@@ -19,11 +19,6 @@ def _column() -> memoryview:
     return memoryview(mmap.mmap(-1, 8 * _SLOTS)).cast("Q")
 
 
-def _temporary_file() -> int:
-    with tempfile.TemporaryFile() as file:
-        return os.dup(file.fileno())
-
-
 class Ledger:
     """Has a slot for each unsettled task in the pool. Slots are reused, so each use has a serial number."""
 
@@ -33,7 +28,7 @@ class Ledger:
         self._marks = {mark: _column() for mark in get_args(Mark)}  # the serial number of the last marked use
         self._sizes = _column()
         # A sparse file, with 4 GiB for each slot. A container may have no writable directory.
-        self._file = os.memfd_create("qserver") if hasattr(os, "memfd_create") else _temporary_file()
+        self._file = open(os.memfd_create("qserver"), "rb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile()
         self._serials = itertools.count(1)
         self._unused = itertools.count()
         self._freed: list[int] = []
@@ -68,12 +63,12 @@ class Ledger:
         """Keeps data that outlasts the task's process, until the task is settled."""
         if self.receipt(*claim):
             self._sizes[claim[0]] = 0
-            self._sizes[claim[0]] = os.pwrite(self._file, data, claim[0] << 32)
+            self._sizes[claim[0]] = os.pwrite(self._file.fileno(), data, claim[0] << 32)
             self.mark(claim, "saved")
 
     def saved(self, claim: Claim) -> bytes:
         size = self._sizes[claim[0]] if self.receipt(*claim) and self.has(claim, "saved") else 0
-        return os.pread(self._file, size, claim[0] << 32)
+        return os.pread(self._file.fileno(), size, claim[0] << 32)
 
     def release(self, slot: int) -> None:
         self._unsettled[slot] = 0

@@ -26,7 +26,7 @@ from .._keeper import log
 from ._faults import READ_ONLY, is_time_limit
 from ._give_backs import DELAYS, GiveBacks
 from ._options import is_configured
-from ._stored_failures import stored_failure
+from ._stored_failures import attach_stored_failure, stored_failure
 from ._stores import DjangoDatabase, Store, default_database, shared, store_of_backend
 
 STARTED_AT = "qserver_started_at"  # a property of a task, on the monotonic clock
@@ -355,6 +355,8 @@ def _watch_tracer() -> None:
             result = handle(info, task, request, **kwargs)
 
             error = info.retval
+            if info.state == states.IGNORED:
+                attach_stored_failure(request, error)
             if error.args != ("Replaced by new task",) and (down := _excuse(task, request, error)):
                 setattr(error, _GIVE_BACK, None if stored_failure(error) else down)
             return result

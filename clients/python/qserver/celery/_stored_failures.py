@@ -8,7 +8,6 @@ from functools import cache, wraps
 from typing import Any
 
 from celery import states
-from celery.app.trace import TraceInfo
 from celery.utils.functional import maybe_list
 from kombu.utils.encoding import safe_str
 
@@ -17,18 +16,18 @@ from .._commands import MAX_REASON, describe
 _REASON = "_qserver_failure"  # an attribute of the task's request, and then of the exception
 
 
-def stored_failure(ignore: Exception) -> str | None:
-    return getattr(ignore, _REASON, None)
+def stored_failure(holder: object) -> str | None:
+    """Takes the task's request, or its Ignore after attach_stored_failure."""
+    return getattr(holder, _REASON, None)
 
 
-def watch_stored_failures(task: Any) -> None:
-    """Call this before the pool forks."""
-    _watch_backend(task.backend.__class__)  # each thread has its own instance
-    _watch_ignore()
+def attach_stored_failure(request: Any, ignore: Exception) -> None:
+    setattr(ignore, _REASON, stored_failure(request))
 
 
 @cache
-def _watch_backend(backend_class: Any) -> None:
+def watch_stored_failures(backend_class: Any) -> None:
+    """Call this before the pool forks."""
     original = backend_class.store_result
 
     @wraps(original)
@@ -45,18 +44,6 @@ def _note_result(
     if task and task.request.id == task_id:
         reason = _describe_result(result)[:MAX_REASON] if state == states.FAILURE else None
         setattr(task.request, _REASON, reason)
-
-
-@cache
-def _watch_ignore() -> None:
-    original = TraceInfo.handle_ignore
-
-    @wraps(original)
-    def handle_ignore(info: Any, task: Any, request: Any, **kwargs: Any) -> Any:
-        setattr(info.retval, _REASON, getattr(request, _REASON, None))
-        return original(info, task, request, **kwargs)
-
-    TraceInfo.handle_ignore = handle_ignore
 
 
 def _describe_result(result: object) -> str:

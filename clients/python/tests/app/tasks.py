@@ -176,7 +176,7 @@ class Stored(BaseBackend):
 
 @app.task(
     Request=Request if hasattr(Request, "_retry_worker_lost") else LosingRequest, backend=Stored(app),
-    retry_on_worker_lost=True, default_retry_delay=3600,
+    retry_on_worker_lost=True, default_retry_delay=3600, shared=False,
 )
 def loses_its_child():
     os._exit(1)
@@ -198,7 +198,7 @@ class AckingRequest(Request):
 
 
 retries_late = app.task(bind=True, name="late")(retry_after_a_wait)
-retries_early = app.task(bind=True, name="early", acks_late=False)(retry_after_a_wait)
+retries_early = app.task(bind=True, name="early", acks_late=False, shared=False)(retry_after_a_wait)
 retries_acked = app.task(bind=True, name="acked", Request=AckingRequest)(retry_after_a_wait)
 
 
@@ -279,6 +279,12 @@ def continued_in_bulk(self):
 
 @app.task
 def ignored():
+    raise Ignore
+
+
+@app.task(bind=True)
+def stores_its_failure(self):
+    self.update_state(state="FAILURE", meta=LookupError("stored"))
     raise Ignore
 
 
