@@ -21,6 +21,8 @@ final class BlameTest extends TestCase
      *           ["HY000", 7, "no connection to the server", "unreachable"]
      *           ["HY000", 7, "SSL SYSCALL error: EOF detected", "unreachable"]
      *           ["HY000", 7, "number of parameters must be between 0 and 65535", null]
+     *           ["08P01", 7, "no more connections allowed (max_client_conn)", "unreachable"]
+     *           ["08P01", 7, "ERROR:  bind message supplies 1 parameters, but prepared statement requires 2", null]
      *           ["25006", 7, "FEHLER:  INSERT kann nicht ausgeführt werden", "refused write"]
      *           ["53100", 7, "ERROR:  could not extend file", "refused write"]
      *           ["57014", 7, "ERROR:  canceling statement due to statement timeout", "timeout"]
@@ -30,6 +32,13 @@ final class BlameTest extends TestCase
      *           ["HY000", 2002, "Connection refused", "unreachable"]
      *           ["HY000", 2006, "MySQL server has gone away", "unreachable"]
      *           ["HY000", 1045, "Access denied for user", "unreachable"]
+     *           ["HY000", 1047, "WSREP has not yet prepared node for application use", "unreachable"]
+     *           ["HY000", 1053, "Server shutdown in progress", "unreachable"]
+     *           ["HY000", 1135, "Can't create a new thread (errno 11)", "unreachable"]
+     *           ["HY000", 1698, "Access denied for user", "unreachable"]
+     *           ["HY000", 3032, "The server is currently in offline mode", "unreachable"]
+     *           ["HY000", 1105, "target: shop.-.primary: primary is not serving", "unreachable"]
+     *           ["HY000", 1105, "unknown error: syntax error at position 55", null]
      *           ["42000", 1142, "INSERT command denied to user", null]
      *           ["HY000", 1290, "The MySQL server is running with the --super-read-only option", "refused write"]
      *           ["HY000", 1290, "The MySQL server is running with the --secure-file-priv option", null]
@@ -50,6 +59,7 @@ final class BlameTest extends TestCase
      *           ["RedisException", "read error on connection to cache:6379", "unreachable"]
      *           ["RedisException", "LOADING Redis is loading the dataset in memory", "unreachable"]
      *           ["RedisException", "WRONGPASS invalid username-password pair", "unreachable"]
+     *           ["RedisException", "AUTH failed while reconnecting", "unreachable"]
      *           ["RedisException", "OOM command not allowed", "refused write"]
      *           ["RedisException", "NOPERM No permissions to access a key", null]
      *           ["RedisClusterException", "The Redis Cluster is down (CLUSTERDOWN)", "unreachable"]
@@ -81,6 +91,24 @@ final class BlameTest extends TestCase
         self::assertNull(Blame::of($lost(new LogicException('declined'))), 'a rollback in a finally block');
         self::assertNotNull(Blame::of($lost(new ErrorException('Packets out of order'))));
         self::assertNotNull(Blame::of($lost(new PDOException('PDO::__construct(): php_network_getaddresses'))));
+
+        $violation = new PDOException('duplicate key');
+        $violation->errorInfo = ['23505', 7, 'duplicate key'];
+        self::assertNull(Blame::of($lost($violation)));
+    }
+
+    /**
+     * Before 3.7, Predis lets a framework's error handler throw for a broken socket, and then keeps that socket.
+     *
+     * @testWith ["fwrite(): Send of 9 bytes failed", "predis/predis/src/Connection/Resource/Stream.php", "unreachable"]
+     *           ["Warning: fgets(): SSL failed:\nerror", "Predis/Connection/StreamConnection.php", "unreachable"]
+     *           ["Array to string conversion", "Predis/Connection/StreamConnection.php", null]
+     *           ["fwrite(): Send of 9 bytes failed", "payments/src/Connection/Stream.php", null]
+     *           ["Notice: Redis::get(): Send of 9 bytes failed", "Job.php", "unreachable"]
+     */
+    public function testWarnings(string $message, string $file, ?string $want): void
+    {
+        self::assertBlames('redis', $want, new ErrorException($message, filename: "/app/$file"));
     }
 
     private static function assertBlames(string $store, ?string $reason, Throwable $cause): void

@@ -20,25 +20,26 @@ final class Blame
     public const REFUSED_WRITE = 'refused write';
     public const TIMEOUT = 'timeout';
 
-    /** These match "SQLSTATE CODE MESSAGE". The codes are MySQL's, unless a comment says otherwise. */
+    /** These match "SQLSTATE CODE MESSAGE". SQL Server has 3906, 4060 and 40613; MySQL and its kin have the others. */
     private const DATABASE = [
-        self::UNREACHABLE => '/^(08|28|3D000|53300|57P|25P03|IMC)
-            | ^HY000\ [07]\ .*(connection|server|SSL)             # libpq has no SQLSTATE for a lost connection
-            | ^\w+\ (104[0459]|1129|1130|1203|1226|1862|3118|4151 # no login
-                |1927|200[2356]|2013|2055|4031|900[12]            # no connection
-                |4060|40613)\b                                    # SQL Server has no such database
+        self::UNREACHABLE => '/^(08(?!P01.*bind\ message)|28|3D000|53300|57P|25P03|IMC)
+            | ^HY000\ [07]\ .*(connection|server|SSL)  # libpq has no SQLSTATE for a lost connection
+            | ^\w+\ (104[04579]|1053|1129|113[05]|1203|1226|1698|1862|3032|3118|4060|4151|40613  # no login
+                |1927|200[2356]|2013|2055|4031|900[12]                                           # no connection
+                |1105\ .*(not\ serving|no\ healthy|Unavailable))\b                               # Vitess
             /x',
         self::REFUSED_WRITE => '/^(25006|53100) | ^\w+\ (1021|1036|1114|1290\ .*read.only|1836|1874|3906)\b/x',
         self::TIMEOUT => '/^(57014|HYT0) | ^\w+\ (1969|3024)\b/x',
     ];
-    /** These match "CLASS MESSAGE". A reply of Redis starts with its code, which a script's error quotes. */
+    /** These match "CLASS MESSAGE\nFILE". A reply of Redis starts with its code, which a script's error quotes. */
     private const REDIS = [
         self::REFUSED_WRITE => '/^(Redis|Relay|Predis|\S+LockStorage).*[ -](READONLY|OOM|MISCONF|NOREPLICAS)\b/',
         self::UNREACHABLE => '/^(Redis|Relay|Predis|\S+LockStorage).*[ -]
                 (BUSY|LOADING|MASTERDOWN|CLUSTERDOWN|NOAUTH|WRONGPASS|ERR\ (AUTH|invalid\ password|max\ number))\b
-            | ^(Redis(Cluster)?|Relay.)Exception\ (?!(?!SSL)[A-Z]+\ )  # not a reply, so an error of the connection
+            | ^(Redis(Cluster)?|Relay.)Exception\ (?!(?!SSL|AUTH|SELECT)[A-Z]+\ )  # not a reply, but a failure
             | ^Predis.(Connection|Timeout|Replication|ClientException\ No\ )
-            | ^ErrorException\ Redis\w*::\w+\(\):\ (Send\ of|SSL|php_network)
+            | ^ErrorException\ .*Redis\w*::\w+\(\):\ (Send\ of|SSL|php_network)
+            | ^ErrorException\ .*\(\):\ (?s:.*)[Pp]redis.(src.)?Connection  # a warning of its socket
             | ^Symfony.Component.Cache\S+\ (Re\w+\ (cluster\ )?connection\ failed|Failed\ to\ retrieve\ master)
             /x',
     ];
@@ -66,7 +67,7 @@ final class Blame
     {
         $blame = null;
         for ($cause = $error; $cause !== null; $cause = $cause->getPrevious()) {
-            $isDetail = $cause instanceof PDOException || $cause instanceof ErrorException
+            $isDetail = ($cause instanceof PDOException && !$cause->errorInfo) || $cause instanceof ErrorException
                 || str_starts_with($cause->getTrace()[0]['class'] ?? '', 'Predis\\');
             $blame = self::ofCause($cause) ?? ($isDetail ? $blame : null);
         }
@@ -94,7 +95,7 @@ final class Blame
         } elseif (is_a($cause, 'Doctrine\DBAL\Driver\Exception') || is_a($cause, 'mysqli_sql_exception')) {
             $info = [$cause->getSQLState(), $cause->getCode()];
         } else {
-            $reason = self::firstMatch(self::REDIS, $cause::class . " {$cause->getMessage()}");
+            $reason = self::firstMatch(self::REDIS, $cause::class . " {$cause->getMessage()}\n{$cause->getFile()}");
             return $reason === null ? null : new self(Store::REDIS, $reason, $cause);
         }
 
