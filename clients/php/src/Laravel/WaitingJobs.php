@@ -61,13 +61,16 @@ final class WaitingJobs
         }
     }
 
-    /** After an error that the application has caught, PostgreSQL rolls back at COMMIT, and PDO reports success. */
+    /**
+     * An error that the application has caught may have cost the transaction, and PDO would report a commit anyway.
+     * PostgreSQL then refuses any query. After a deadlock in MySQL, a query updates PDO's state, so commit() throws.
+     */
     public static function dropIfAborted(Connection $database): void
     {
         $waiting = self::$open[spl_object_id($database)] ?? null;
-        if ($waiting?->jobs && $database->getDriverName() === 'pgsql') {
-            try {
-                $database->getPdo()->exec('select 1');
+        if ($waiting?->jobs && in_array($driver = $database->getDriverName(), ['pgsql', 'mysql', 'mariadb'], true)) {
+            try { // query() takes PostgreSQL more round trips, and exec() would leave MySQL's result unread
+                $driver === 'pgsql' ? $database->getPdo()->exec('select 1') : $database->getPdo()->query('select 1');
             } catch (PDOException $error) {
                 $error->getCode() === self::ABORTED ? $waiting->dropAbove(0) : throw $error;
             }

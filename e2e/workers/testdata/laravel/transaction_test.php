@@ -4,6 +4,7 @@
 
 use App\{DebouncedScript, GroupedListener, GroupedMail, GroupedNotification, Script, UniqueScript};
 use Illuminate\Bus\DebounceLock;
+use Illuminate\Database\MySqlConnection;
 use Illuminate\Foundation\Testing\DatabaseTransactionsManager;
 use Illuminate\Queue\Events\{JobQueued, JobQueueing};
 use Illuminate\Support\Facades\{Artisan, Bus, Cache, DB, Event, Notification, Queue};
@@ -178,6 +179,23 @@ $tests['errors around a commit'] = function (): void {
     dispatch(new Script("raised(function () { $failCommit });"));
     Artisan::call('queue:work --once');
     same([[], 0], [Cache::getStore()->locks, Queue::size()]);
+
+    // MySQL rolls back at a deadlock. PDO learns that only from the next successful query, and would report a commit.
+    $pdo = new class ('sqlite::memory:') extends PDO {
+        public bool $hasDeadlocked = false;
+
+        public function query(mixed ...$arguments): PDOStatement|false
+        {
+            $this->hasDeadlocked && $this->rollBack();
+            return parent::query(...$arguments);
+        }
+    };
+    config(['database.connections.shop' => ['driver' => 'mysql']]);
+    DB::extend('shop', fn (array $config) => new MySqlConnection($pdo, config: $config + ['name' => 'shop']));
+    DB::connection('shop')->transaction(fn () => $push());
+    $pdo->hasDeadlocked = true;
+    matches('no active transaction', raised(fn () => DB::connection('shop')->transaction(fn () => $push())));
+    same(1, Queue::size());
 };
 
 $tests['large transaction'] = function (): void {
