@@ -6,7 +6,6 @@ namespace Qserver\Laravel;
 
 use Closure;
 use Illuminate\Contracts\Container\Container;
-use Illuminate\Database\Connection;
 use Illuminate\Redis\RedisManager;
 use Illuminate\Support\Arr;
 use Illuminate\Support\ConfigurationUrlParser;
@@ -65,8 +64,7 @@ final class ApplicationStores
     {
         $databases = $kind === Store::DATABASE && $this->app->resolved('db') ? $this->app->make('db') : null;
         foreach ($databases?->getConnections() ?? [] as $connection) {
-            $canReconnect = $connection instanceof Connection
-                && isset($this->app->make('config')->get('database.connections')[$connection->getName()]);
+            $canReconnect = isset($this->app->make('config')->get('database.connections')[$connection->getName()]);
             if ($canReconnect && in_array($connection->getDriverName(), self::DRIVERS, true)) {
                 // After disconnect(), getPdo() would be null. This is lazy, but a listener may throw.
                 rescue($connection->reconnect(...), report: false);

@@ -109,7 +109,7 @@ final class JobLock
      * Notes where the message is. Any earlier, a job that is on its way would look removed. If the outcome is unknown,
      * the next dispatch finds out whether the job was stored.
      */
-    public function sent(string $connection, string $queue, ?Throwable $error = null): void
+    public function sent(string $connection, string $queue, ?Throwable $error): void
     {
         $error instanceof RefusedException || $error instanceof NotSentException
             ? LockNote::attempt($this->lock->release(...))

@@ -590,8 +590,7 @@ final class QserverJob extends Job implements JobContract
     /** Reports whether a step after the handler has failed on a store, and pauses the worker if that is down. */
     private function blamesStore(Throwable $error): bool
     {
-        $blame = Blame::of($error);
-        if ($blame !== null) {
+        if ($blame = Blame::of($error)) {
             $this->withoutTimeout(fn (): ?bool => $this->guard?->findOutage($blame));
         }
         return $blame !== null;

@@ -152,11 +152,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $waiting = Transactions::current($this->container);
         $now = $afterCommit = [];
         foreach ((array) $jobs as $job) {
-            if ($waiting !== null && parent::shouldDispatchAfterCommit($job)) {
-                $afterCommit[] = $this->dispatchOf($job, $data, $this->delayOf($job), $queue, waits: true);
-            } else {
-                $now[] = $this->dispatchOf($job, $data, $this->delayOf($job), $queue, waits: false);
-            }
+            $waits = $waiting !== null && parent::shouldDispatchAfterCommit($job);
+            $dispatch = $this->dispatchOf($job, $data, $this->delayOf($job), $queue, $waits);
+            $waits ? $afterCommit[] = $dispatch : $now[] = $dispatch;
         }
 
         $this->pipeline($now);
