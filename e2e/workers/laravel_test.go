@@ -183,6 +183,32 @@ func TestLaravelTimeoutSparesTheAck(t *testing.T) {
 	}}.test(t, s, newJobEncoder(t, s))
 }
 
+// A job deletes and then releases itself, and the reply to its ack is lost. The resent ack finds no reservation.
+func TestLaravelReleaseAfterALostReply(t *testing.T) {
+	t.Parallel()
+	c := newTrial(t, subject{})
+	c.serve()
+	var acked, dropped atomic.Bool
+	proxy := c.proxy(func(response bool, chunk []byte) bool {
+		if !response && ackLine.Match(chunk) {
+			acked.Store(true)
+		}
+		return !response || !acked.Load() || dropped.Swap(true)
+	})
+
+	cmd := laravelPHP(t, harness.Newest, "-r", `
+		$kernel = (require 'bootstrap/app.php')->make(Illuminate\Contracts\Console\Kernel::class);
+		$kernel->bootstrap();
+		app('queue')->connection('custom')->push(new App\Script('$this->delete(); $this->release(600);'), '', 'jobs');
+		exit($kernel->call('queue:work custom --queue=jobs --once'));`)
+	cmd.Env = append(cmd.Env, "QSERVER_URL="+patientURL(proxy.address), "LEASE=600")
+	worker := c.spawn(cmd)
+	c.await("the worker's exit", func() bool { return !worker.Running() })
+	if q := c.counts("jobs"); q.Items != 1 || !dropped.Load() {
+		t.Errorf("got %d jobs, want 1; a reply was dropped: %t\n%s", q.Items, dropped.Load(), worker.Output())
+	}
+}
+
 // The connection breaks at the ack of a short job, after which the worker reserves nothing. The lease outlasts the test.
 func TestLaravelLostAck(t *testing.T) {
 	t.Parallel()

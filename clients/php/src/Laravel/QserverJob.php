@@ -188,9 +188,15 @@ final class QserverJob extends Job implements JobContract
         if ($this->running && !$this->hasFailed() && ($this->delivery->groupLimit ?? 'none') !== 'none') {
             $this->deferAck();
         } else {
-            $this->settle(fn (): bool => $this->hasFailed()
-                ? $this->consumer->bury($this->delivery, 'ManuallyFailed: the job called markAsFailed()')
-                : $this->ack());
+            $this->settle(function (): bool {
+                if ($this->hasFailed()) {
+                    return $this->consumer->bury($this->delivery, 'ManuallyFailed: the job called markAsFailed()');
+                }
+
+                // The handler may yet call release(). If the ack's reply is lost, the reservation only seems to be.
+                $wasHeld = $this->running && !$this->handlerReturned && $this->consumer->stillHolds($this->delivery);
+                return $this->ack() || $wasHeld;
+            });
         }
     }
 
