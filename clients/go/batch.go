@@ -38,7 +38,7 @@ type BatchStatus struct {
 	Succeeded bool   `json:"succeeded"` // the batch is closed, and every member was acked
 	OpenedMS  int64  `json:"opened_ms"` // Unix time in milliseconds
 
-	// Canceled tells [Client.CancelBatch] from a mere abort. A callback learns it from qserver 2.0 on.
+	// Canceled tells [Client.CancelBatch] from a mere abort.
 	Canceled bool `json:"canceled,omitempty"`
 }
 

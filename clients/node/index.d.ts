@@ -51,7 +51,7 @@ export interface BatchStatus {
   removed: number;
   /** Whether the batch is closed, and every member was acked. */
   succeeded: boolean;
-  /** Tells cancelBatch from a mere abort. A callback learns it from qserver 2.0 on. */
+  /** Tells cancelBatch from a mere abort. */
   canceled?: boolean;
   /** Unix time in milliseconds. */
   openedMs: number;

@@ -23,7 +23,7 @@ export class Server {
   /** Makes a queue's delayed jobs ready, including retries, and returns their number. */
   makeDue(queue: string): Promise<number>;
   /**
-   * Moves the committed rows of a test database's outbox to this server. It needs qserver 2.0.
+   * Moves the committed rows of a test database's outbox to this server.
    * It rejects if a row cannot be enqueued. It never reads DATABASE_URL, which may name a real database.
    */
   relay(databaseUrl: string): Promise<void>;

@@ -102,9 +102,8 @@ func TestRetriesThroughCrashes(t *testing.T) {
 			o.open("enough")
 			superviseUntil("an empty queue", func() bool { return o.server.State(t, app.queue).Items == 0 })
 			for number := 1; number <= jobs; number++ {
-				other := func(event string) bool { return event != fmt.Sprint("done ", number) }
-				if ends := len(slices.DeleteFunc(o.events(), other)); ends != 1 {
-					t.Errorf("job %d has succeeded %d times, want once", number, ends)
+				if !slices.Contains(o.events(), fmt.Sprint("done ", number)) { // a run that has lost its reservation may note it too
+					t.Errorf("job %d has left the server without a success", number)
 				}
 			}
 		})

@@ -721,7 +721,8 @@ final class QserverJob extends Job implements JobContract
             && $this->consumer->retryInPlace($this->delivery, $failure ?? '', $this->bodyOfCopy(), $delay, null);
         return $isStored || $this->consumer->bury(
             $this->delivery,
-            "ReleasedTooOften: the server refused to retry {$this->resolveName()} past the queue's max_deliveries",
+            "ReleasedTooOften: the server refused to retry {$this->resolveName()} past the queue's max_deliveries; "
+                . 'check the disk and the permission put, and then redrive the job',
         );
     }
 
