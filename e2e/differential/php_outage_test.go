@@ -248,6 +248,31 @@ func TestSymfonyOwnFailureDuringAnOutage(t *testing.T) {
 		"unrecoverable x2", "unrecoverable given up after attempt 1 x2")
 }
 
+// The database is up, but has closed the failure transport's connection, as after a restart.
+func TestSymfonyFailureTransportWithABrokenConnection(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, postgresStore)
+	for _, test := range []struct {
+		connection          string
+		stored, ready, dead int
+	}{
+		{"default", 3, 0, 0},
+		{"other", 3 + 1, 1, 1}, // the worker cannot reset this one, so it exits
+	} {
+		symfonyRun(o.run, `$fail = 'throw new Errors\UnrecoverableMessageHandlingException;';
+			$break = 'App\Connections::$last->getNativeConnection()->exec("SELECT pg_terminate_backend(pg_backend_pid())");';
+			$this->send(new Task('first', $fail));
+			$this->send(new Task('second', "try { $break } catch (PDOException) {} $fail"));
+			$this->send(new Task('third', $fail));`)
+		o.awaitExit(o.start(phpWithEnv(symfonyWorker(o.run, "async --limit=3"), "DSN_failed=doctrine://"+test.connection)))
+
+		stored, state := phpCount(o, o.sql("SELECT count(*) FROM messenger_messages")), o.server.State(t, "async")
+		if stored != test.stored || int(state.Ready) != test.ready || int(state.Dead) != test.dead {
+			t.Errorf("got %d failed messages and %+v, want %+v", stored, state, test)
+		}
+	}
+}
+
 // symfonyLock is PHP code that writes to the lock store.
 const symfonyLock = `$this->locks->createLock(uniqid(), autoRelease: false)->acquire();`
 

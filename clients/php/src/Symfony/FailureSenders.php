@@ -42,8 +42,9 @@ final class FailureSenders implements ContainerInterface
                     return $envelope;
                 }
 
+                $send = fn (): Envelope => $this->senders->get($this->id)->send($envelope); // even get() may connect
                 try {
-                    $sent = $this->senders->get($this->id)->send($envelope); // even creating it may connect
+                    $sent = $delivery === null ? $send() : $this->outages->reconnecting($send);
                 } catch (Throwable $error) {
                     return $this->outages->buryDespite($delivery, $error) ? $envelope : throw $error;
                 }

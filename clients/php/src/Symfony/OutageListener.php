@@ -4,6 +4,9 @@ declare(strict_types=1);
 
 namespace Qserver\Symfony;
 
+use Closure;
+use Doctrine\DBAL\Driver;
+use Doctrine\DBAL\Exception\ConnectionException;
 use Psr\Log\LoggerInterface;
 use Qserver\Consumer;
 use Qserver\Internal\Host;
@@ -38,7 +41,7 @@ final class OutageListener implements EventSubscriberInterface
     private ?DeliveryStamp $givenUp = null;
 
     public function __construct(
-        ApplicationStores $stores,
+        private readonly ApplicationStores $stores,
         private readonly WorkerListener $worker,
         ?LoggerInterface $logger,
     ) {
@@ -133,9 +136,25 @@ final class OutageListener implements EventSubscriberInterface
         $this->buryDespite($this->givenUp, $event->getError());
     }
 
+    /** Sends to the failure transport, and after a database's error once more, on a new connection. */
+    public function reconnecting(Closure $send): Envelope
+    {
+        try {
+            return $send();
+        } catch (Throwable $error) {
+            $cause = $error->getPrevious() ?? $error; // a dead pdo_pgsql may only report an "active transaction"
+            if (!$cause instanceof Driver\Exception && !$cause instanceof \PDOException) {
+                throw $error;
+            }
+        }
+
+        $this->stores->disconnect($this->worker, Store::DATABASE);
+        return $send();
+    }
+
     /**
      * Buries a message that has failed for good, if a later step throws. It would otherwise run again. Reports whether
-     * the worker can go on, which it can if it has only lost its database.
+     * the worker can go on, which it can if its database is down, but not if Doctrine has kept a dead connection.
      */
     public function buryDespite(?DeliveryStamp $delivery, Throwable $error): bool
     {
@@ -145,7 +164,9 @@ final class OutageListener implements EventSubscriberInterface
 
         RefusedCopy::bury($delivery, $error);
         $this->guard->broken[] = Store::DATABASE;
-        return $delivery->waitsForStores && Blame::of($error)?->store === Store::DATABASE;
+        $blame = $delivery->waitsForStores ? Blame::of($error) : null;
+        $reconnects = $error instanceof ConnectionException || $error->getPrevious() instanceof ConnectionException;
+        return $blame?->store === Store::DATABASE && ($reconnects || $blame->reason !== Blame::UNREACHABLE);
     }
 
     /** Requeues a job that is still waiting for its store, and reports whether it did. */
@@ -172,7 +193,7 @@ final class OutageListener implements EventSubscriberInterface
     }
 
     /** The messages of a pending batch must not time out during a slow check. */
-    private function withoutTimeouts(\Closure $step): mixed
+    private function withoutTimeouts(Closure $step): mixed
     {
         $this->worker->cancelTimeouts();
         try {

@@ -2,11 +2,15 @@
 
 namespace App;
 
+use Doctrine\DBAL\DriverManager;
 use Doctrine\Persistence\ConnectionRegistry;
 
 /** Gives the Doctrine transport its connection. */
 final class Connections implements ConnectionRegistry
 {
+    /** The connection of the latest transport. */
+    public static object $last;
+
     public function __construct(private readonly object $connection)
     {
     }
@@ -18,7 +22,9 @@ final class Connections implements ConnectionRegistry
 
     public function getConnection(?string $name = null): object
     {
-        return $this->connection;
+        return self::$last = $name === 'other'
+            ? DriverManager::getConnection($this->connection->getParams())
+            : $this->connection;
     }
 
     public function getConnections(): array
