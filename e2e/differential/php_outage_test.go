@@ -273,6 +273,27 @@ func TestSymfonyFailureTransportWithABrokenConnection(t *testing.T) {
 	}
 }
 
+// Listeners that act on a final failure must not see one if the message returns, and must see one if it was canceled.
+func TestSymfonyReportsWhetherAMessageReturns(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.env = append(o.env, "LOCK_DSN="+o.redis.url())
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "1")
+	symfonyRun(o.run, `$this->send(new Task('lost', 'gate("released"); throw new LogicException;'), 'plain');
+		$cancel = '(new Qserver\Client(getenv("TEST_URL")))->cancel("async", "k", running: true);';
+		$this->send(new Task('canceled', $cancel . '`+symfonyLock+`'), 'async', new Qserver\Symfony\QserverStamp(key: 'k'));`)
+
+	worker := o.start(symfonyWorker(o.run, "plain --limit=1"))
+	o.until("the message's start", func() bool { return o.count("lost") == 1 })
+	o.server.API(t, "POST queues/plain/actions", map[string]string{"do": "release"})
+	o.until("the release", func() bool { return o.server.State(t, "plain").Reserved == 0 })
+	o.open("released")
+	o.awaitExit(worker)
+
+	o.finish(symfonyWorker(o.run, "async --limit=1"))
+	phpWantEvents(o, "lost", "lost retried after attempt 1", "canceled", "canceled given up after attempt 1")
+}
+
 // symfonyLock is PHP code that writes to the lock store.
 const symfonyLock = `$this->locks->createLock(uniqid(), autoRelease: false)->acquire();`
 

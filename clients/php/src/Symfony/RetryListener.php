@@ -17,8 +17,14 @@ final class RetryListener extends SendFailedMessageForRetryListener
     public function onMessageFailed(WorkerMessageFailedEvent $event): void
     {
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
-        if (!$delivery?->transport->dropsCopy($delivery) || !$delivery->consumer->foundCanceled($delivery->job)) {
-            parent::onMessageFailed($event);
+        $isGone = $delivery?->transport->dropsCopy($delivery);
+        if ($isGone && $delivery->consumer->foundCanceled($delivery->job)) {
+            return;
+        }
+
+        parent::onMessageFailed($event);
+        if ($isGone) { // the server delivers it again, so no listener may release its lock or report its end
+            $event->setForRetry();
         }
     }
 }
