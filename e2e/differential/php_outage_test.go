@@ -448,23 +448,3 @@ func TestSymfonyTimeLimitAmongGivenBackMessages(t *testing.T) {
 		t.Errorf("got the events %q, want none", events)
 	}
 }
-
-// A container that was cached with package 0.6 creates these services with these arguments, even in cache:clear.
-func TestSymfonyOutdatedContainer(t *testing.T) {
-	t.Parallel()
-	r := newRun(t, qserver)
-	output := r.finish(symfonyConsole(r, "app:run", `
-		$listener = new Qserver\Symfony\WorkerListener(null, new Qserver\Symfony\RestartCache(null, null));
-		$stores = new Qserver\Symfony\ApplicationStores(new EmptyIterator, new EmptyIterator, [], $listener);
-		new Qserver\Symfony\OutageListener($stores, $listener, null);
-
-		$worker = new Symfony\Component\Messenger\Worker([], $this->bus);
-		try {
-			$listener->onStarted(new Symfony\Component\Messenger\Event\WorkerStartedEvent($worker));
-		} catch (LogicException $error) {
-			echo "refused: ", $error->getMessage();
-		}`))
-	if !strings.Contains(output, "refused: the container was cached with another release") {
-		t.Errorf("the worker has started, and would crash on its first message. It printed:\n%s", output)
-	}
-}

@@ -26,10 +26,9 @@ final class ApplicationStores
 
     /**
      * @param iterable<string, object> $services yields those that the container has created, by ID
-     * @param array<string, Closure(): object> $copies creates another connection or client for each, by ID. The
-     *     declared type is wider, because cache:clear calls this from a container that was cached with package 0.6
+     * @param array<string, Closure(): object> $copies creates another connection or client for each, by ID
      */
-    public function __construct(private readonly iterable $services, iterable $copies)
+    public function __construct(private readonly iterable $services, array $copies)
     {
         foreach ($copies as $id => $copy) {
             $this->all[$id] = $id === self::DATABASE

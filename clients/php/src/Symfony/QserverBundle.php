@@ -35,7 +35,6 @@ final class QserverBundle extends Bundle
         $container->register(WorkerListener::class)
             ->addArgument(new Reference(self::RESTART_LISTENER, ContainerInterface::NULL_ON_INVALID_REFERENCE))
             ->addArgument(new Reference(RestartCache::class))
-            ->addArgument(WorkerListener::CONTAINER_VERSION)
             ->addTag('kernel.event_subscriber');
         $container->register(OutageListener::class)
             ->addArgument(new Reference(ApplicationStores::class))

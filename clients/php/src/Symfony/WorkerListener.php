@@ -6,14 +6,12 @@ namespace Qserver\Symfony;
 
 use Qserver\Consumer;
 use Qserver\Internal\Clock;
-use Qserver\Internal\Host;
 use Qserver\Job;
 use ReflectionProperty;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
 use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\EventListener\StopWorkerOnRestartSignalListener;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
-use Symfony\Component\Messenger\Exception\LogicException;
 use Symfony\Component\Messenger\Exception\RuntimeException;
 use Symfony\Component\Messenger\Stamp\HandledStamp;
 use Symfony\Component\Messenger\Worker;
@@ -26,9 +24,6 @@ use WeakReference;
  */
 final class WorkerListener implements EventSubscriberInterface
 {
-    /** Raise this whenever a container that was cached with the last release no longer fits the bundle's classes. */
-    public const CONTAINER_VERSION = 1;
-
     private const FIRST = 4096;
     private const LAST = -4096;
 
@@ -43,11 +38,8 @@ final class WorkerListener implements EventSubscriberInterface
     private ?int $arriving = null;
 
     /** @param ?StopWorkerOnRestartSignalListener $restart or a decorator of it */
-    public function __construct(
-        private readonly ?object $restart,
-        private readonly RestartCache $cache,
-        private readonly int $containerVersion = 0,
-    ) {
+    public function __construct(private readonly ?object $restart, private readonly RestartCache $cache)
+    {
     }
 
     public static function getSubscribedEvents(): array
@@ -134,15 +126,8 @@ final class WorkerListener implements EventSubscriberInterface
         return $open;
     }
 
-    /** With an outdated container, each new worker would crash on its first message, and use up a delivery. */
     public function onStarted(Event\WorkerStartedEvent $event): void
     {
-        if ($this->containerVersion !== self::CONTAINER_VERSION) {
-            $problem = 'the container was cached with another release of the qserver package: run cache:clear';
-            Host::log($problem); // an outdated listener of console.error may replace the exception
-            throw new LogicException($problem);
-        }
-
         $this->worker = $event->getWorker();
     }
 
