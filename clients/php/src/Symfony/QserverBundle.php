@@ -16,7 +16,11 @@ use Symfony\Component\HttpKernel\Bundle\Bundle;
  * - This class and the passes: the IDs, tags and argument positions of Messenger's and Lock's services.
  * - TransportFactory: the option transport_name.
  * - WorkerListener: Worker::$shouldStop, a direct call of the restart listener, and when a worker flushes a batch.
- * - RetryListener extends Messenger's listener, and OutageListener must run before it.
+ * - OutagePass: the tag lock.store, a store's first argument as its DSN or client, and the parent of a combined store.
+ * - ApplicationStores: DBAL's internal Connection::getParams(), and passing these parameters to the driver.
+ * - OutageListener: the priorities of Messenger's listeners for retries (100) and failure transports (-100), the
+ *   HandledStamps of a failed envelope, and a count in an ErrorDetailsStamp, which Messenger keeps and appends to.
+ * - RetryListener extends Messenger's listener.
  * - Transport: a retry has a RedeliveryStamp above 0, and a failure transport's copy has one of 0.
  * - Codec: a NoAutoAckStamp marks a pending batch, whose handler already has a HandledStamp.
  * - DeliveryStamp: only --concurrency serializes it, and the worker then restores the original.
