@@ -87,9 +87,9 @@ final class OutageListener implements EventSubscriberInterface
         }
 
         $error = $event->getThrowable();
+        $isPartlyDone = false;
         if ($error instanceof HandlerFailedException) {
-            $hasNewStamps = count($envelope->all(HandledStamp::class)) > $delivery->handledBefore;
-            $delivery->remainder = $hasNewStamps ? $envelope->withoutAll(DeliveryStamp::class) : null;
+            $isPartlyDone = count($envelope->all(HandledStamp::class)) > $delivery->handledBefore;
             $error = current(array_filter($error->getWrappedExceptions(recursive: true), Blame::of(...))) ?: null;
         }
 
@@ -101,13 +101,13 @@ final class OutageListener implements EventSubscriberInterface
             return;
         }
 
-        // The original would repeat the handlers that have succeeded. A copy has no note, so a stamp keeps the count. No
-        // worker passes it over, so after the last give-back it would use an attempt at once.
-        $remainder = $giveBack->count < count(GiveBack::WAITS) ? $delivery->remainder : null;
-        if ($remainder !== null && $delivery->transport->countSkippedHandlers($remainder) > $delivery->handledBefore) {
+        // The old body would repeat the handlers that have succeeded. A new one has no note, so a stamp keeps the count.
+        // No worker passes it over, so after the last give-back it would use an attempt at once.
+        $mayReplace = $isPartlyDone && $giveBack->count < count(GiveBack::WAITS);
+        if ($mayReplace && $delivery->transport->countSkippedHandlers($envelope) > $delivery->handledBefore) {
             $delivery->replaced = true;
             $count = new ErrorDetailsStamp(GiveBack::class, $giveBack->count, "waiting for $giveBack->store");
-            $delivery->transport->send($remainder->with($delivery, $count, new DelayStamp(1000 * $giveBack->delay)));
+            $delivery->transport->send($envelope->with($count, new DelayStamp(1000 * $giveBack->delay)));
         }
 
         $delivery->givenBack = true;

@@ -21,11 +21,18 @@ final class OutagePass implements CompilerPassInterface
 {
     public function process(ContainerBuilder $container): void
     {
+        $lockStores = array_keys($container->findTaggedServiceIds('lock.store'));
+        foreach ($container->getDefinitions() as $definition) { // a combined store tolerates the loss of a member
+            if ($definition instanceof ChildDefinition && $definition->getParent() === 'lock.store.combined.abstract') {
+                $lockStores = array_diff($lockStores, $definition->getArgument(0));
+            }
+        }
+
         $sources = [];
         if ($container->has(ApplicationStores::DATABASE)) {
             $sources[ApplicationStores::DATABASE] = new Reference(ApplicationStores::DATABASE);
         }
-        foreach (self::lockStores($container) as $id) {
+        foreach ($lockStores as $id) {
             $sources[$id] = $container->getDefinition($id)->getArguments()[0] ?? '';
         }
 
@@ -45,17 +52,5 @@ final class OutagePass implements CompilerPassInterface
         $container->register(ApplicationStores::class, ApplicationStores::class)
             ->addArgument(new IteratorArgument($services))
             ->addArgument($copies);
-    }
-
-    /** @return array<string> their IDs, without the members of a combined store, which tolerates the loss of one */
-    private static function lockStores(ContainerBuilder $container): array
-    {
-        $ids = array_keys($container->findTaggedServiceIds('lock.store'));
-        foreach ($container->getDefinitions() as $definition) {
-            if ($definition instanceof ChildDefinition && $definition->getParent() === 'lock.store.combined.abstract') {
-                $ids = array_diff($ids, $definition->getArgument(0));
-            }
-        }
-        return $ids;
     }
 }
