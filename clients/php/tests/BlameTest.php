@@ -91,6 +91,7 @@ final class BlameTest extends TestCase
         self::assertNull(Blame::of($lost(new LogicException('declined'))), 'a rollback in a finally block');
         self::assertNotNull(Blame::of($lost(new ErrorException('Packets out of order'))));
         self::assertNotNull(Blame::of($lost(new PDOException('PDO::__construct(): php_network_getaddresses'))));
+        self::assertNotNull(Blame::of($lost(new RuntimeException('SQLSTATE[HY000]: General error'))), 'a serializable copy');
 
         $violation = new PDOException('duplicate key');
         $violation->errorInfo = ['23505', 7, 'duplicate key'];

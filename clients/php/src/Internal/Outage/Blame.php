@@ -67,8 +67,9 @@ final class Blame
     {
         $blame = null;
         for ($cause = $error; $cause !== null; $cause = $cause->getPrevious()) {
-            $isDetail = $cause instanceof PDOException ? !$cause->errorInfo
-                : $cause instanceof ErrorException || str_starts_with($cause->getTrace()[0]['class'] ?? '', 'Predis\\');
+            $isDetail = $cause instanceof PDOException ? !$cause->errorInfo : $cause instanceof ErrorException
+                || str_starts_with($cause->getTrace()[0]['class'] ?? '', 'Predis\\')
+                || str_starts_with($cause->getMessage(), 'SQLSTATE['); // Messenger's copy of a child's PDOException
             $blame = self::ofCause($cause) ?? ($isDetail ? $blame : null);
         }
         return $blame;
