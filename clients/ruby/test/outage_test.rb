@@ -702,8 +702,9 @@ class OutageTest < Minitest::Test
 
   def test_replies_of_redis
     redis = fake_redis
-    refusals = %w[READONLY OOM MISCONF NOREPLICAS BUSY LOADING MASTERDOWN CLUSTERDOWN] << "ERR Error running script: @user_script:1: -OOM"
-    wanted = { true => refusals, false => ["NOAUTH", "ERR max number of clients"], nil => %w[WRONGTYPE BUSYGROUP NOPERM ERR] }
+    refusals = %w[READONLY OOM MISCONF NOREPLICAS] << "ERR Error running script: @user_script:1: -OOM"
+    unavailable = %w[BUSY LOADING MASTERDOWN CLUSTERDOWN NOAUTH] << "ERR max number of clients" << "ERR AUTH"
+    wanted = { true => refusals, false => unavailable, nil => %w[WRONGTYPE BUSYGROUP NOPERM ERR] }
     found = wanted.values.flatten.group_by do |code|
       redis.reply = "-#{code} and more"
       Qserver.const_get(:Blame).of(redis_error(redis.url))&.writes?

@@ -74,7 +74,8 @@ class BlameTest < Minitest::Test
     driver_error("ActiveRecord::ReadOnlyRecord") => nil,
     driver_error("Mysql2::Error::ConnectionError", "Mysql2::Error", code: 2013) => false,
     driver_error("Mysql2::Error", code: 1040) => false,
-    driver_error("Mysql2::Error", code: 1290) => true,
+    driver_error("Mysql2::Error", code: 1290, message: "running with the --super-read-only option") => true,
+    driver_error("Mysql2::Error", code: 1290, message: "running with the --secure-file-priv option") => nil,
     driver_error("Mysql2::Error", code: 1062) => nil,
     driver_error("Mysql2::Error::TimeoutError", "Mysql2::Error") => false,
     driver_error("Mysql2::Error::TimeoutError", "Mysql2::Error", code: 1205) => nil,
@@ -90,6 +91,10 @@ class BlameTest < Minitest::Test
       notes = Qserver.const_get(:Blame).all(error).map { GiveBack.new(GiveBack.new(nil).next_error(_1.word, _1.summary)) }
       assert_equal [*writes], notes.map(&:writes?), "#{cause.class} #{cause.try(:error_number)}"
     end
+  end
+
+  def test_summary_of_a_full_disk
+    assert_equal "read-only: PG::DiskFull: refused", Qserver.const_get(:Blame).of(driver_error("PG::DiskFull")).summary
   end
 end
 

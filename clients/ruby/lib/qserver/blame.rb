@@ -18,9 +18,10 @@ module Qserver
     }.freeze
     REFUSED_WRITES = (%w[PG::ReadOnlySqlTransaction PG::DiskFull] + [1021, 1036, 1114, 1290, 1792, 1836, 1874]).freeze
     LOCK_WAIT_TIMEOUT = 1205 # MySQL's drivers give it the class of a timeout
+    PREVENTED_BY_OPTION = 1290 # which may also be --secure-file-priv
     # Before Redis 7, a script's error has the code in the middle.
-    REDIS_REFUSED_WRITE = /(\A|: +-)(READONLY|OOM|MISCONF|NOREPLICAS|BUSY|LOADING|MASTERDOWN|CLUSTERDOWN) /
-    REDIS_REFUSED_CLIENT = /\A(WRONGPASS|NOAUTH|ERR invalid password|ERR max number of clients)/
+    REDIS_REFUSED_WRITE = /(\A|: +-)(READONLY|OOM|MISCONF|NOREPLICAS) /
+    REDIS_REFUSED_CLIENT = /\A(BUSY |LOADING|(MASTER|CLUSTER)DOWN|WRONGPASS|NOAUTH|ERR (AUTH|invalid pass|max number))/
     # These blame the client that they have interrupted. Its frame is the first that does more than wait.
     TIME_LIMITS = %w[Qserver::TimeoutError Timeout::Error Timeout::ExitException].freeze
     WAITING = %r{\A<internal:|/(timeout|socket|monitor|buffering)\.rb:|/lib/connection_pool|/active_support/}
@@ -40,6 +41,7 @@ module Qserver
       kinds = error.class.ancestors.map(&:name)
       kinds << (error.try(:error_number) || error.try(:error_code)) if (kinds & %w[Mysql2::Error Trilogy::Error]).any?
       return if kinds.include?(LOCK_WAIT_TIMEOUT)
+      return if kinds.include?(PREVENTED_BY_OPTION) && !GiveBack::READ_ONLY.match?(error.message.b)
       return new(DATABASE, error, refused_write: true) if (kinds & REFUSED_WRITES).any?
 
       reply = error.message.b if kinds.include?("RedisClient::Error")
@@ -58,7 +60,7 @@ module Qserver
       @word = word
       @cause = cause
       @summary = GiveBack.summary("#{cause.class}: #{Protocol.reason(cause.message.to_s).strip}")
-      @summary = "as if read-only: #{@summary}" if refused_write && !writes?
+      @summary = "read-only: #{@summary}" if refused_write && !writes?
     end
 
     def writes? = GiveBack::READ_ONLY.match?(summary)
