@@ -303,6 +303,29 @@ class OutageTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
   end
 
+  def test_read_only_connection_is_dropped_although_the_job_retries
+    StoreJob.action = lambda do |_|
+      @runs << Order.lease_connection
+      raise KeyError, cause: PG::ReadOnlySqlTransaction.new if @runs.last.equal?(@runs.first)
+    end
+    enqueue
+    start
+    await("the job") { counts.keys.all?(:dead) }
+    assert_empty counts
+  end
+
+  def test_lost_connection_that_leads_to_a_standby
+    FakeDatabase.read_only = true
+    with_watch do |watch, _|
+      assert_equal "database", watch.outage(ActiveRecord::ConnectionFailed.new, Qserver::Backoff.now)&.word
+      refute_predicate watch, :paused?
+      assert_nil watch.outage(ActiveRecord::ConnectionTimeoutError.new, Qserver::Backoff.now)
+
+      FakeDatabase.read_only = false
+      assert_nil watch.outage(ActiveRecord::ConnectionFailed.new, Qserver::Backoff.now)
+    end
+  end
+
   def test_login_that_is_renewed_in_the_running_worker
     StoreJob.action = lambda do |_|
       ActiveRecord::Base.establish_connection(@booted.configuration_hash.merge(username: "renewed"))

@@ -184,12 +184,12 @@ module Qserver
     # A job that is given back does not count toward the supervisor's limits, because a new process might not even boot.
     def conclude(client, slot, job, error)
       @stores&.succeeded unless error || skipped?
+      @stores&.drop_stale_connections(error) if error
       return if job.reservation&.withheld_retry && end_with_retry(client, job, error)
       return super unless error && @stores
 
       execution = Thread.current.thread_variable_get(:qserver_execution) || unseen_execution(job)
       blame = awaited_store(execution, error)
-      @stores.drop_stale_connections(error)
       return super if !blame || canceled_instead?(client, job)
 
       delay = execution.give_back.next_delay

@@ -29,6 +29,9 @@ module Qserver
       DATABASE => %r{/active_record/connection_adapters/|/(gems|vendor_ruby)/(pg|mysql2|trilogy|sqlite3)(-\d|/)},
       REDIS => %r{/redis_client[/.]|/gems/(redis|sidekiq)-\d}
     }.freeze
+    # These timeouts are no sign of a lost connection.
+    SLOW = (%w[ActiveRecord::StatementTimeout ActiveRecord::QueryCanceled ActiveRecord::ConnectionTimeoutError
+               PG::QueryCanceled] + TIME_LIMITS).freeze
 
     # Returns the first Blame of each store among the error and its causes, up to the cause stop.
     def self.all(error, stop = nil)
@@ -64,6 +67,7 @@ module Qserver
     end
 
     def writes? = GiveBack::READ_ONLY.match?(summary)
+    def lost_connection? = !writes? && (cause.class.ancestors.map(&:name) & SLOW).empty?
   end
   private_constant :Blame
 end

@@ -48,7 +48,11 @@ module Qserver
     def outage(error, started_at)
       Blame.all(error).find do |blame|
         store = store_for(blame.word, blame.cause)
-        store && @mutex.synchronize { met_outage?(store, blame.word, blame.writes?, started_at) }
+        next unless store
+        next true if @mutex.synchronize { met_outage?(store, blame.word, blame.writes?, started_at) }
+
+        # A store that is read-only after a lost connection has failed over. Jobs that only read need no pause.
+        blame.lost_connection? && @mutex.synchronize { ask { store.refusal(true) } }
       end
     end
 
