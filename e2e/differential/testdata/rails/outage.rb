@@ -11,7 +11,8 @@ if POSTGRES
 else
   require "sidekiq"
   require "sidekiq/rails"
-  Sidekiq.default_configuration.redis = { url: ENV.fetch("TEST_REDIS"), timeout: 5 }
+  # A job waits twice for a frozen Redis, and the check once more. All three must end within the outage's ten seconds.
+  Sidekiq.default_configuration.redis = { url: ENV.fetch("TEST_REDIS"), timeout: 2 }
 end
 ENV["QSERVER_URL"] = ENV.fetch("TEST_URL")
 require "qserver"
