@@ -6,22 +6,13 @@ end
 server = TestServer.start("-max-item-size", "100000", "-auth-file", "#{SCRATCH}/users")
 ENV["QSERVER_URL"] = "#{server.url.sub("//", "//app:#{TOKENS["app"]}@")}&prefix=shop."
 ENV["TEST_DATABASE"] = "#{SCRATCH}/shop.db"
+require_relative "bulk_postponement"
 require_relative "small_application"
 require_relative "support"
 require "minitest/mock"
 require "qserver/active_job_worker"
 
 # Rails 8.1 wraps perform_all_later when Active Record loads. The first batch precedes that.
-if Rails.gem_version < Gem::Version.new("8.1")
-  module BulkPostponement
-    def perform_all_later(*jobs)
-      return super unless jobs.flatten.any? { [true, :always].include?(_1.class.enqueue_after_transaction_commit) }
-
-      ActiveRecord.after_all_transactions_commit { super }
-    end
-  end
-  ActiveSupport.on_load(:active_record) { ActiveJob.singleton_class.prepend(BulkPostponement) }
-end
 abort "Active Record has loaded too early for this test" unless ActiveRecord.autoload?(:Base)
 Qserver::Batch.enqueue { nil }
 

@@ -3,6 +3,7 @@ require_relative "test_helper"
 TestServer.start
 ENV["TEST_DATABASE"] = "#{SCRATCH}/shop.db"
 ENV["TEST_DEFAULTS"] = "7.1" # with these, Rails itself waits for no commit
+require_relative "bulk_postponement"
 require_relative "small_application"
 require_relative "support"
 require "minitest/mock"
@@ -28,6 +29,10 @@ class Archive < ActiveRecord::Base
 end
 
 class PlainJob < ActiveJob::Base; end
+
+class PostponedJob < PlainJob
+  self.enqueue_after_transaction_commit = ActiveJob::VERSION::MAJOR < 8 ? :always : true
+end
 
 class GroupedJob < PlainJob
   def qserver_group = arguments.first
@@ -196,12 +201,22 @@ class TransactionTest < Minitest::Test
   end
 
   def test_failing_commit_callback_loses_no_job_that_rails_postpones
-    type = Class.new(PlainJob) { self.enqueue_after_transaction_commit = ActiveJob::VERSION::MAJOR < 8 ? :always : true }
-    assert_raises(KeyError) { Order.transaction { job("record", type: type).enqueue && BrokenOrder.create! } }
-    assert_raises(KeyError) do
-      Order.transaction { ActiveRecord.after_all_transactions_commit { raise KeyError } && job("block", type: type).enqueue }
+    ENQUEUES.each do |enqueue|
+      assert_raises(KeyError) { Order.transaction { enqueue.call(job("record", type: PostponedJob)).then { BrokenOrder.create! } } }
+      assert_raises(KeyError) do
+        Order.transaction do
+          ActiveRecord.after_all_transactions_commit { raise KeyError }
+          enqueue.call(job("block", type: PostponedJob))
+        end
+      end
+      Order.transaction { enqueue.call(job("undone", type: PostponedJob)).then { raise ActiveRecord::Rollback } }
+      assert_equal %w[record block], take_arguments
     end
-    assert_equal %w[record block], take_arguments
+  end
+
+  def test_postponed_job_keeps_the_locale_of_the_call
+    Order.transaction { I18n.with_locale(:ja) { job(type: PostponedJob).enqueue } }
+    assert_equal "ja", JSON.parse(client.reserve(queue).body)["locale"]
   end
 
   def test_failed_commit_drops_its_jobs
@@ -260,7 +275,7 @@ class TransactionTest < Minitest::Test
   end
 
   def test_commit_waits_for_an_outage_once
-    jobs = [job, job, job]
+    jobs = [job, job, job(type: PostponedJob), job(type: PostponedJob)]
     calls = 0
     adapter.client.stub(:enqueue, ->(*, **) { raise Qserver::UnavailableError, "outage #{calls += 1}" }) do
       assert_raises(Qserver::UnavailableError) { Order.transaction { jobs.each(&:enqueue) } }

@@ -26,20 +26,6 @@ module Qserver
       end
     end
 
-    # Keeps Rails from postponing a class's jobs within a block, which waits for the commit itself. Rails would lose
-    # them if a commit callback raised.
-    module NoPostponement
-      SETTINGS = [true, :always, :default].freeze
-
-      # Rails 8.1 takes every symbol for true.
-      def enqueue_after_transaction_commit
-        setting = super
-        return setting unless BatchBlock.current
-
-        SETTINGS.include?(setting) ? nil : setting && false
-      end
-    end
-
     def self.current = ActiveSupport::IsolatedExecutionState[:qserver_batch_block]
 
     # Outside a block, it removes the claim of the same instance's earlier enqueue.
@@ -89,8 +75,6 @@ module Qserver
       noting_failure { Batch.check_adapter(job) }
       @batch.place(job.queue_name)
       @link.attach(job)
-
-      job.class.singleton_class.prepend(NoPostponement) if job.class.enqueue_after_transaction_commit
     end
 
     # The block receives an ArgumentMasking, and returns the job's snapshot.

@@ -24,24 +24,36 @@ module Qserver
     end
 
     # Rails postpones the enqueue of a class that asks for it, before the adapter sees the job. It would lose the job if
-    # a commit callback raised, and the running job's own retry in a rollback.
+    # a commit callback raised, and the running job's own retry in a rollback. A BatchBlock waits for the commit itself.
     module Postponement
       private
 
       def raw_enqueue
         setting = self.class.enqueue_after_transaction_commit
         return super unless setting && queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter)
-        return ActiveJob::Enqueuing.instance_method(:raw_enqueue).bind_call(self) if JobCopies.of(self)
+
+        diverted = JobCopies.of(self) || BatchLink.of(self)&.block
+        return ActiveJob::Enqueuing.instance_method(:raw_enqueue).bind_call(self) if diverted
 
         postpones = setting == :always || (setting == true && ActiveJob::VERSION::MAJOR >= 8)
         return super unless postpones && CommitHook.defers?(self)
 
-        self.successfully_enqueued = true
         options = [scheduled_at, queue_name, priority] # retry_job restores them
-        CommitHook.new do
+        current_locale = I18n.locale
+        queue_adapter.postpone(self) do
           self.scheduled_at, self.queue_name, self.priority = options
-          super()
+          I18n.with_locale(current_locale) { super() }
         end
+      end
+    end
+
+    # Rails 8.1 also postpones perform_all_later. That runs no callbacks, so the adapter's jobs skip Rails' wrapper.
+    module BulkPostponement
+      def perform_all_later(*jobs)
+        ours, others = jobs.flatten.partition { _1.queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter) }
+        super(others)
+        chain = Enumerator.produce(method(:perform_all_later), &:super_method)
+        chain.find { _1.owner == ActiveJob::EnqueueAfterTransactionCommit::ActiveJobMethods }.super_method.call(ours)
       end
     end
 
@@ -103,4 +115,6 @@ ActiveSupport.on_load(:active_job) do
 
   singleton_class.prepend(Qserver::CommitHook::OptOut)
   prepend Qserver::CommitHook::Postponement
+  rails = ActiveJob::EnqueueAfterTransactionCommit
+  rails::ActiveJobMethods.prepend(Qserver::CommitHook::BulkPostponement) if rails.const_defined?(:ActiveJobMethods)
 end

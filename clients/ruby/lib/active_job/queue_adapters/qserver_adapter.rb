@@ -30,7 +30,8 @@ module ActiveJob
     # - ActiveJob::Base.execute, its :execute callbacks, and that it returns a handled error (ActiveJobWorker).
     # - That perform_now calls run_callbacks and rescue_with_handler (SkipDetection, OutageDetection, Cancellation).
     # - arguments_serialized? and deserialize_arguments_if_needed (OutageDetection, JobGrouping).
-    # - raw_enqueue (CommitHook), and the list and source files of a job's enqueue callbacks (RecurringRun).
+    # - raw_enqueue and EnqueueAfterTransactionCommit::ActiveJobMethods (CommitHook).
+    # - The list and source files of a job's enqueue callbacks (RecurringRun).
     # - The fields of a serialized job, such as executions and scheduled_at (ActiveJobWorker, BatchLink).
     # - That wrappers of enqueue and perform_all_later run before Rails postpones a job (BatchBlock).
     # - ActiveRecord.all_open_transactions, with each one's state, connection, before_commit and add_transaction_record,
@@ -93,6 +94,15 @@ module ActiveJob
         raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) }
 
         stored + deferred.size + diverted.size
+      end
+
+      # Runs the block, which enqueues the job, after the commit.
+      def postpone(job) # :nodoc:
+        job.successfully_enqueued = true
+        Qserver::CommitHook.new(on_rollback: -> { drop([job]) }) do |outages|
+          error = attempt(1, outages) { yield.then { [] } }.first or next
+          job.provider_job_id ? raise(error) : conclude([job], [error], bulk: false) # after_enqueue can raise too
+        end
       end
 
       # Stores the jobs that a BatchBlock has collected. It always raises on a refusal.
