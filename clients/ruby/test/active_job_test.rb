@@ -273,15 +273,17 @@ class ActiveJobTest < Minitest::Test
     assert_equal [{}, 2], [counts, client.counts("other.#{queue}")[:ready]]
   end
 
+  # A retry with other arguments would skip the work that has failed.
   def test_job_that_fails_after_it_has_enqueued_its_retry
-    %w[raise timeout exit].each { |how| job(how).enqueue }
-    work(timeout: 1) do |running|
-      how, = running.arguments
-      running.arguments = ["next"]
+    %w[raise timeout exit].product(%w[same other]) { |pair| job(pair).enqueue }
+    work(timeout: 1, concurrency: 2) do |running|
+      how, arguments = running.arguments.first
+      running.arguments = ["next"] if arguments == "other"
       running.retry_job(wait: 1.hour)
       { "raise" => -> { raise KeyError }, "timeout" => -> { sleep }, "exit" => -> { Thread.exit } }.fetch(how).call
     end
-    assert_equal %w[next next next], delayed_arguments
+    stored = messages("delayed").map { JSON.parse(_1["body"]).values_at("arguments", "executions").flatten }
+    assert_equal %w[exit raise timeout].flat_map { [[_1, "other", 0], [_1, "same", 1]] }, stored.sort
   end
 
   def test_job_that_is_interrupted_after_it_has_enqueued_its_retry

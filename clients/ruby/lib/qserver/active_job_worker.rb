@@ -200,13 +200,13 @@ module Qserver
     end
 
     # Sends the job's WithheldRetry, and returns whether that has ended the delivery. It drops the retry instead if the
-    # job must become a dead letter, or repeat a transaction or an enqueue that has failed.
+    # job must become a dead letter, or repeat work or an enqueue that has failed.
     def end_with_retry(client, job, error)
       withheld = job.reservation.withheld_retry
       job.reservation.withheld_retry = nil
       unhandled = error && !error.is_a?(HandledError)
       refusal = Thread.current.thread_variable_get(:qserver_execution)&.refusal
-      if unhandled && (error.is_a?(PermanentError) || withheld.in_transaction? || refusal)
+      if unhandled && (error.is_a?(PermanentError) || withheld.needs_success? || refusal)
         withheld.abandon
         return false
       end

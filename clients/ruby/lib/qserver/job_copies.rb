@@ -113,8 +113,8 @@ module Qserver
     def note_stored = @stored = true
     def stored? = !!(@stored || withheld_retry)
 
-    # Reports whether a copy runs even if the job now fails. A retry in a transaction may depend on what is rolled back.
-    def outlive_failure? = !!@stored || withheld_retry&.in_transaction? == false
+    # Reports whether a copy runs even if the job now fails.
+    def outlive_failure? = !!@stored || withheld_retry&.needs_success? == false
 
     private
 

@@ -20,8 +20,10 @@ module Qserver
       @move = move
     end
 
-    def in_transaction? = @in_transaction
     def arguments = JSON.parse(@snapshot.body)["arguments"]
+
+    # Returns whether it would skip work if it replaced a run that has failed.
+    def needs_success? = @in_transaction || arguments != JSON.parse(@copies.original.body)["arguments"]
 
     # Puts the retry in the job's place, and may be repeated. reason is empty unless the job has failed. Returns false
     # if the reservation is lost. The server then delivers the job again, unless it was canceled.
