@@ -262,6 +262,18 @@ class OutageTest < Minitest::Test
     Order.singleton_class.remove_method(:find)
   end
 
+  def test_arguments_from_another_database_are_discarded_only_if_it_is_dropped
+    StoreJob.action = ->(_) {}
+    errors = [ActiveRecord::ConnectionNotEstablished, ActiveRecord::NoDatabaseError]
+    Order.define_singleton_method(:find) { |id| raise errors.fetch(id.to_i) }
+    errors.each_index { |id| enqueue(Order.new(id: id)) }
+    start
+    await("the jobs") { counts.keys.all?(:dead) }
+    assert_equal [{ dead: 1 }, [:discarded], [5, 10, 15, 20, 25]], [counts, StoreJob.hooks, ShortDelays.delays]
+  ensure
+    Order.singleton_class.remove_method(:find)
+  end
+
   def test_failing_jobs_beside_a_healthy_database
     StoreJob.action = ->(job) { raise (@runs << job.arguments.first).last.constantize }
     enqueue(@order)

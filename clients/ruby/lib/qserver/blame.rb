@@ -62,12 +62,14 @@ module Qserver
     def initialize(word, cause, refused_write: false)
       @word = word
       @cause = cause
+      @kinds = cause.class.ancestors.map(&:name)
       @summary = GiveBack.summary("#{cause.class}: #{Protocol.reason(cause.message.to_s).strip}")
       @summary = "read-only: #{@summary}" if refused_write && !writes?
     end
 
     def writes? = GiveBack::READ_ONLY.match?(summary)
-    def lost_connection? = !writes? && (cause.class.ancestors.map(&:name) & SLOW).empty?
+    def missing_database? = @kinds.include?("ActiveRecord::NoDatabaseError")
+    def lost_connection? = !writes? && (@kinds & SLOW).empty?
   end
   private_constant :Blame
 end

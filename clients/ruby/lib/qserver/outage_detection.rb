@@ -14,27 +14,13 @@ module Qserver
 
       unloaded = job_id == execution.job_id && ActiveJob::DeserializationError === error
       blame = execution.stores.outage(error, execution.started_at)
-      blame ||= Blame.all(error).find { OutageDetection.loads_now?(self) } if unloaded
+      # Applications discard a job whose arguments do not load. It has not started, so it needs no check to go back.
+      blame ||= Blame.all(error).find { _1.word == Blame::DATABASE && !_1.missing_database? } if unloaded
       execution.waits_for = (blame if execution.can_give_back?)
       execution.checked_error = error
 
       # A job that an outage kept from starting can run out of give-backs, but must not be discarded for that.
       execution.waits_for || (blame && unloaded) ? raise(error) : super
-    end
-
-    # An outage can be too short for any check to see. Applications discard a job whose arguments do not load, so these
-    # get a second try.
-    def self.loads_now?(job)
-      return false unless job.send(:arguments_serialized?)
-
-      if defined?(::ActiveRecord::Base)
-        pools = ::ActiveRecord::Base.connection_handler.connection_pool_list(::ActiveRecord::Base.current_role)
-        pools.each { |pool| pool.active_connection?&.verify! }
-      end
-      job.send(:deserialize_arguments_if_needed)
-      true
-    rescue StandardError
-      false
     end
   end
   private_constant :OutageDetection

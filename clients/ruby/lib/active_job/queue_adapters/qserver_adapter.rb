@@ -29,7 +29,7 @@ module ActiveJob
     # The gem relies on these private or undocumented parts of Rails, which have no public replacement:
     # - ActiveJob::Base.execute, its :execute callbacks, and that it returns a handled error (ActiveJobWorker).
     # - That perform_now calls run_callbacks and rescue_with_handler (SkipDetection, OutageDetection, Cancellation).
-    # - arguments_serialized? and deserialize_arguments_if_needed (OutageDetection, JobGrouping).
+    # - deserialize_arguments_if_needed (JobGrouping).
     # - raw_enqueue and EnqueueAfterTransactionCommit::ActiveJobMethods (CommitHook).
     # - The list and source files of a job's enqueue callbacks (RecurringRun).
     # - The fields of a serialized job, such as executions and scheduled_at (ActiveJobWorker, BatchLink).
