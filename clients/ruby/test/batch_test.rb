@@ -51,10 +51,6 @@ class PostponedJob < RowJob
   self.enqueue_after_transaction_commit = :always
 end
 
-class LaterJob < RowJob
-  self.enqueue_after_transaction_commit = :always
-end
-
 class LockedJob < RowJob
   before_enqueue { throw :abort if executions.positive? }
 end
@@ -340,7 +336,7 @@ class BatchTest < Minitest::Test
   end
 
   def test_bulk_enqueue_that_rails_would_postpone
-    Order.transaction { enqueue { ActiveJob.perform_all_later(Array.new(2) { LaterJob.new }) } }
+    Order.transaction { enqueue { ActiveJob.perform_all_later(Array.new(2) { PostponedJob.new }) } }
     assert_outcome(:on_success, completed: 2)
   end
 

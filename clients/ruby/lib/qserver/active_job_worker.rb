@@ -213,19 +213,16 @@ module Qserver
 
       log("#{label(job)} failed after it had enqueued its retry: #{describe(error, 1)}") if unhandled
       @supervised&.job_finished
-      send_retry(client, job, withheld, unhandled ? error : error&.cause || error)
+      error = error&.cause || error unless unhandled
+      settle(client, job) { withheld.replace(client, job, error ? describe(error) : "", @lease) }
       true
-    end
-
-    def send_retry(client, job, withheld, error)
-      reason = error ? describe(error) : ""
-      settle(client, job) { withheld.replace(client, job, reason, @lease) }
     rescue WithheldRetry::Refused => e
       ErrorReport.call(e.cause, queue: job.queue, message_id: job.id)
       refused = withheld.refused(e.cause)
       refused.job_error = error
       replace_retry(client, job, refused)
       check_login if e.cause.is_a?(AuthenticationError)
+      true
     end
 
     # RetryLater is an ordinary exception here. ActiveJob has already logged and reported it as a failure, and retry_on

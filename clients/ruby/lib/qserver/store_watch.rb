@@ -48,11 +48,7 @@ module Qserver
     def outage(error, started_at)
       Blame.all(error).find do |blame|
         store = store_for(blame.word, blame.cause)
-        next unless store
-        next true if @mutex.synchronize { met_outage?(store, blame.word, blame.writes?, started_at) }
-
-        # A store that is read-only after a lost connection has failed over. Jobs that only read need no pause.
-        blame.lost_connection? && @mutex.synchronize { ask { store.refusal(true) } }
+        store && @mutex.synchronize { met_outage?(store, blame, started_at) }
       end
     end
 
@@ -88,13 +84,14 @@ module Qserver
 
     def known(word, writes) = @outages[[word, false]] || @outages[[word, writes]]
 
-    def met_outage?(store, word, writes, started_at)
-      outage = known(word, writes)
+    def met_outage?(store, blame, started_at)
+      outage = known(blame.word, blame.writes?)
       return true if outage && paused?
 
-      reason = ask { store.refusal(writes) }
-      pause(watch(word, writes, store, reason), started_at) if reason
-      return true if reason || @ended_at.fetch(word, started_at) > started_at
+      reason = ask { store.refusal(blame.writes?) }
+      pause(watch(blame.word, blame.writes?, store, reason), started_at) if reason
+      return true if reason || @ended_at.fetch(blame.word, started_at) > started_at
+      return true if blame.lost_connection? && ask { store.refusal(true) } # a failover, which needs no pause
 
       # The waiter may not have noticed the recovery yet.
       outage && !ask { outage.store.refusal(outage.writes) } && (outage.over = true)

@@ -49,14 +49,12 @@ module Qserver
     def move(client, job, reason, lease)
       return false unless @stored || client.extend_lease(job, lease)
 
-      @stored ||= store
+      begin
+        @stored ||= @move.call != false
+      rescue StandardError
+        raise Refused
+      end
       reason.empty? ? client.ack(job) : client.ack_failed(job, reason)
-    end
-
-    def store
-      @move.call != false
-    rescue StandardError
-      raise Refused
     end
   end
 end

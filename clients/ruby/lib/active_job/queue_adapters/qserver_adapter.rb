@@ -29,9 +29,8 @@ module ActiveJob
     # The gem relies on these private or undocumented parts of Rails, which have no public replacement:
     # - ActiveJob::Base.execute, its :execute callbacks, and that it returns a handled error (ActiveJobWorker).
     # - That perform_now calls run_callbacks and rescue_with_handler (SkipDetection, OutageDetection, Cancellation).
-    # - deserialize_arguments_if_needed (JobGrouping).
+    # - deserialize_arguments_if_needed (JobGrouping), and a job's enqueue callbacks with their files (RecurringRun).
     # - raw_enqueue and EnqueueAfterTransactionCommit::ActiveJobMethods (CommitHook).
-    # - The list and source files of a job's enqueue callbacks (RecurringRun).
     # - The fields of a serialized job, such as executions and scheduled_at (ActiveJobWorker, BatchLink).
     # - That wrappers of enqueue and perform_all_later run before Rails postpones a job (BatchBlock).
     # - ActiveRecord.all_open_transactions, with each one's state, connection, before_commit and add_transaction_record,
