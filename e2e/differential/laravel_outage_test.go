@@ -132,20 +132,22 @@ func TestLaravelOwnFailureDuringAnOutage(t *testing.T) {
 			$query(),
 			new Job('ended', '$this->fail();', tries: 3),
 			$query(),
+			new Job('quoted', 'try { DB::select("SELECT 1"); } catch (Exception $e) { throw new Exception("import: {$e->getMessage()}"); }', tries: 1),
+			new Job('expired', retryUntil: 1, onFailure: 'DB::select("SELECT 1");'),
 			new Job('unlocked', 'try { ' . $throw . ' } finally { DB::select("SELECT 1"); }', tries: 1),
 		]);`)
 
 	o.postgres.Stop(syscall.SIGINT)
-	o.awaitExit(laravelWork(o.run, "--max-jobs=5"))
-	if state := o.server.State(t, "default"); state.Dead != 3 || state.Ready+state.Delayed != 2 {
-		t.Fatalf("got %+v, want 3 dead letters and 2 waiting jobs", state)
+	o.awaitExit(laravelWork(o.run, "--max-jobs=7"))
+	if state := o.server.State(t, "default"); state.Dead != 3 || state.Ready+state.Delayed != 4 {
+		t.Fatalf("got %+v, want 3 dead letters and 4 waiting jobs", state)
 	}
 
 	o.postgres.Start()
 	o.skipDelays("default")
 	o.awaitExit(laravelWork(o.run, "--stop-when-empty"))
-	laravelWantEvents(o, "after the outage", "done x2", "ended 1", "ended failed: no reason", "query 1 x4",
-		"thrown 1", "thrown failed: RuntimeException", "unlocked 1", "unlocked failed: QueryException")
+	laravelWantEvents(o, "after the outage", "done x2", "ended 1", "ended failed: no reason", "expired failed: MaxAttemptsExceededException",
+		"query 1 x4", "quoted 1 x2", "thrown 1", "thrown failed: RuntimeException", "unlocked 1", "unlocked failed: QueryException")
 }
 
 // Which database the check asks, and with which login, after a job has changed the configuration.
@@ -168,12 +170,12 @@ func TestLaravelChecksTheConfiguredDatabase(t *testing.T) {
 		$check('old password', ['password' => 'old'], []);
 		$check('renewed password', ['password' => 'old'], ['password' => 'new']);
 		$check('renewed URL', $url('old'), $url('new'));
-		$check('disabled tenant', [], ['username' => 'revoked']);
+		$check('renewed user', ['username' => 'revoked'], ['username' => 'app']);
 		$check('tenant elsewhere', [], ['port' => 1]);
 		$check('SQLite', ['driver' => 'sqlite'], []);`)
 
 	want := []string{"old password: down", "renewed password: writable", "renewed URL: writable",
-		"disabled tenant: writable", "tenant elsewhere: writable", "SQLite: unknown"}
+		"renewed user: writable", "tenant elsewhere: writable", "SQLite: unknown"}
 	if got := o.events(); !slices.Equal(got, want) {
 		t.Errorf("got:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}

@@ -85,13 +85,24 @@ final class BlameTest extends TestCase
         self::assertBlames('redis', $want, new $class($message));
     }
 
+    /**
+     * @testWith ["SQLSTATE[08006] [7] connection to server failed", "unreachable"]
+     *           ["SQLSTATE[HY000] [2002] Connection refused", "unreachable"]
+     *           ["SQLSTATE[HY000]: General error: 7 no connection to the server", "unreachable"]
+     *           ["SQLSTATE[25006]: Read only sql transaction: 7 ERROR: cannot execute INSERT", "refused write"]
+     *           ["SQLSTATE[23000]: Integrity constraint violation: 1062 Duplicate entry 2002", null]
+     */
+    public function testQuotedError(string $message, ?string $want): void
+    {
+        self::assertBlames('database', $want, new RuntimeException("import failed: $message"));
+    }
+
     public function testErrorsBeneathTheStores(): void
     {
         $lost = static fn (Throwable $cause): Throwable => new PDOException('no connection to the server', 0, $cause);
         self::assertNull(Blame::of($lost(new LogicException('declined'))), 'a rollback in a finally block');
         self::assertNotNull(Blame::of($lost(new ErrorException('Packets out of order'))));
         self::assertNotNull(Blame::of($lost(new PDOException('PDO::__construct(): php_network_getaddresses'))));
-        self::assertNotNull(Blame::of($lost(new RuntimeException('SQLSTATE[HY000]: General error'))), 'a serializable copy');
 
         $violation = new PDOException('duplicate key');
         $violation->errorInfo = ['23505', 7, 'duplicate key'];

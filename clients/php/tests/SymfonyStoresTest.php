@@ -16,7 +16,7 @@ final class SymfonyStoresTest extends TestCase
     /**
      * @testWith [{"password": "renewed"}, "renewed", "writable"]
      *           [{"password": "renewed"}, "first", "refused renewed"]
-     *           [{"password": "tenant", "user": "other"}, "first", "writable"]
+     *           [{"password": "renewed", "user": "other"}, "renewed", "writable"]
      *           [{"password": "tenant", "dbname": "other"}, "tenant", "refused first"]
      *           [{"password": "tenant", "host": "other"}, "tenant", "refused first"]
      * @param array<string, string> $changes what the application has changed in its connection

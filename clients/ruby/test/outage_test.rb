@@ -218,6 +218,7 @@ class OutageTest < Minitest::Test
     start
     assert_dead_without_a_wait
     assert_equal [:ran], @runs
+    assert_match(/failed.*RangeError/, @log.string)
   end
 
   def test_slow_check_does_not_count_toward_the_timeout_of_a_waiting_job

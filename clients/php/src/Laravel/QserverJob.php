@@ -241,6 +241,7 @@ final class QserverJob extends Job implements JobContract
         }
 
         $this->failing = true;
+        $guard = $this->awaitsStart ? $this->guard : null; // a job that has not run can fail after the outage instead
         $stored = !$this->container->make('queue.failer') instanceof NullFailedJobProvider;
         try {
             if ($e instanceof TimeoutExceededException) {
@@ -252,6 +253,10 @@ final class QserverJob extends Job implements JobContract
             parent::fail($e);
         } catch (Throwable $error) {
             $stored = $stored && $error === $this->hookError; // otherwise a JobFailed listener threw
+            if ($guard !== null && !$stored) {
+                $this->giveBack = $this->withoutTimeout(fn () => $guard->excuse($this->delivery, $this->hookError));
+                $this->giveBack and $this->giveBack();
+            }
             throw $this->guard === null || Blame::of($error) === null // as in fire(), the worker must not exit
                 ? $error
                 : new QserverException("{$this->resolveName()} has failed, and then a store was down", 0, $error);

@@ -124,7 +124,9 @@ module Qserver
       raise execution.refusal if execution.refusal
     rescue Exception => e # rubocop:disable Lint/RescueException -- retry_on accepts any exception class
       Thread.current.thread_variable_set(:qserver_execution, execution) # not the previous job's
-      execution&.ended?(e) ? raise(PermanentError) : raise
+      raise unless execution&.ended?(e)
+
+      raise PermanentError, cause: execution.exhausted ? e : execution.checked_error # the job's own error
     else
       check_member(execution, result) if job.batch && !job.reservation.abandoned?
       interpret(result)

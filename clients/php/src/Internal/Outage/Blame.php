@@ -67,9 +67,8 @@ final class Blame
     {
         $blame = null;
         for ($cause = $error; $cause !== null; $cause = $cause->getPrevious()) {
-            $isDetail = $cause instanceof PDOException ? !$cause->errorInfo : $cause instanceof ErrorException
-                || str_starts_with($cause->getTrace()[0]['class'] ?? '', 'Predis\\')
-                || str_starts_with($cause->getMessage(), 'SQLSTATE['); // Messenger's copy of a child's PDOException
+            $isDetail = $cause instanceof PDOException ? !$cause->errorInfo
+                : $cause instanceof ErrorException || str_starts_with($cause->getTrace()[0]['class'] ?? '', 'Predis\\');
             $blame = self::ofCause($cause) ?? ($isDetail ? $blame : null);
         }
         return $blame;
@@ -95,6 +94,8 @@ final class Blame
             $info = $cause->errorInfo ?? [];
         } elseif (is_a($cause, 'Doctrine\DBAL\Driver\Exception') || is_a($cause, 'mysqli_sql_exception')) {
             $info = [$cause->getSQLState(), $cause->getCode()];
+        } elseif (preg_match('/SQLSTATE\[(\w+)\](?:: [^:]+: | \[)(\d+)\]? (.*)/', $cause->getMessage(), $quoted)) {
+            $info = array_slice($quoted, 1); // as in a job's own exception, or in Messenger's copy of a PDOException
         } else {
             $reason = self::firstMatch(self::REDIS, $cause::class . " {$cause->getMessage()}\n{$cause->getFile()}");
             return $reason === null ? null : new self(Store::REDIS, $reason, $cause);

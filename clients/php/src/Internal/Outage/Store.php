@@ -87,7 +87,7 @@ final class Store
     }
 
     /**
-     * Returns the settings for a check. It follows a new password, but no other change, which may point at a tenant.
+     * Returns the settings for a check. It follows a new login, but no other change, which may point at a tenant.
      *
      * @param array<string, mixed> $configured
      * @param array<string, mixed> $current
@@ -97,7 +97,8 @@ final class Store
         #[\SensitiveParameter] array $configured,
         #[\SensitiveParameter] array $current,
     ): array {
-        return ['password' => ''] + $current === ['password' => ''] + $configured ? $current : $configured;
+        $login = ['user' => '', 'username' => '', 'password' => ''];
+        return $login + $current === $login + $configured ? $current : $configured;
     }
 
     /** Judges the latest check. */

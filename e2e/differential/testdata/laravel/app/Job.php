@@ -23,6 +23,7 @@ class Job implements ShouldQueue
         public ?int $maxExceptions = null,
         public ?int $retryUntil = null,
         public bool $shouldBeEncrypted = false,
+        public string $onFailure = '',
     ) {
     }
 
@@ -34,6 +35,7 @@ class Job implements ShouldQueue
 
     public function failed(?Throwable $error): void
     {
+        eval(IMPORTS . $this->onFailure);
         note("$this->name failed: " . class_basename($error ?? 'no reason'));
     }
 }
