@@ -2,7 +2,7 @@
 
 Gem::Specification.new do |spec|
   spec.name = "qserver"
-  spec.version = "0.9.0"
+  spec.version = "0.10.0"
   spec.summary = "Client, worker and ActiveJob adapter for the qserver message queue"
   spec.authors = ["qserver"] # RubyGems requires this field
   spec.required_ruby_version = ">= 3.0"
