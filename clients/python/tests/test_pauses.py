@@ -99,7 +99,7 @@ class Base(unittest.TestCase):
     def recover(self) -> None:
         self.probe.side_effect = None
         with self.assertLogs("qserver"):
-            self.watch(1)
+            self.watch(1.3)
 
     def watch(self, seconds: float, *events: tuple[float, Callable[[], object]]) -> list[tuple[int, str | None]]:
         """Runs the watcher, and each event at its second. Returns the hints, with their seconds."""
@@ -141,7 +141,7 @@ class Pauses(Base):
 
         self.probe.side_effect = None
         with self.assertLogs("qserver") as logs:
-            self.watch(1)
+            self.watch(1.3)
         self.assertFalse(self.outage.paused())
         self.assertIn("the result backend accepts writes again", logs.output[-1])
 
@@ -322,23 +322,23 @@ class Checks(Base):
         self.assertIsNone(self.attempt("c"))
 
     def test_replica(self) -> None:
-        self.probe.side_effect = _stores.ReadOnly("it is read-only")
+        self.probe.side_effect = _stores.ReadOnly
         self.assertIsNone(self.attempt("a"))
         self.assertEqual(self.attempt("b", REFUSED), 5)
         self.assertEqual(self.pass_over("c", acks_late=False), 5)
         self.assertIsNone(self.attempt("a"))
 
         self.boot()
-        self.probe.side_effect = _stores.ReadOnly("it is read-only")
+        self.probe.side_effect = _stores.ReadOnly
         self.errors["a"] = "waiting for results: refused\ngive-back 1 at 1800001000"
         self.assertEqual([self.pass_over(name) for name in "abab"], [0, 5, 0, 5])
-        self.assertEqual(self.probe.call_count, 2)
+        self.assertEqual(self.probe.call_count, 1)
 
     def test_primary_that_returns_as_a_standby(self) -> None:
         self.attempt("a")
-        self.probe.side_effect = _stores.ReadOnly("it is read-only")
+        self.probe.side_effect = _stores.ReadOnly
         with self.assertLogs("qserver"):
-            self.watch(0.5)
+            self.watch(1.3)
         self.assertEqual((self.outage.paused(), self.pass_over("a")), (False, 0))
         self.assertEqual((self.attempt("a", REFUSED), self.pass_over("a")), (10, 10))
         self.recover()
@@ -371,21 +371,22 @@ class Checks(Base):
 
     def test_read_only_postgresql(self) -> None:
         for source, always_written, writes, wanted in (
-            ("configuration file", False, False, None),
-            ("configuration file", False, True, "it is read-only"),
-            ("user", False, True, None),
-            ("user", True, True, "it is read-only"),
+            ("configuration file", False, False, False),
+            ("configuration file", False, True, True),
+            ("user", False, True, False),
+            ("user", True, True, True),
         ):
             with self.subTest(source=source, always_written=always_written, writes=writes):
+                self.boot()
                 cursor = mock.Mock(**{"fetchall.return_value": [("on", "on", source)]})
                 self.store._probe = partial(_stores._probe_sql, "postgresql", cursor, always_written)
-                self.assertEqual(self.store.ask(writes), wanted)
+                self.assertEqual(self.outage.refuses(self.store, writes), wanted)
 
     def test_read_only_mysql(self) -> None:
         for value, wanted in ("OFF", None), ("0", None), ("ON", "it is read-only"), ("1", "it is read-only"):
             cursor = mock.Mock(**{"fetchall.return_value": [("innodb_read_only", value), ("read_only", "OFF")]})
             self.store._probe = partial(_stores._probe_sql, "mysql", cursor, True)
-            self.assertEqual(self.store.ask(writes=True), wanted, value)
+            self.assertEqual(self.store.ask(), wanted, value)
 
     def test_backend_that_logs_in_through_a_callback(self) -> None:
         from celery.backends.database import DatabaseBackend

@@ -81,7 +81,6 @@ class Outage:
         self._locks: dict[int, threading.Lock] = {}  # by process, because a child may inherit one that is held
         self._backends: dict[tuple[type, str | None], Store | None] = {}  # each thread has its own instance
         self._stores: list[Store] = []
-        self._needed_at: dict[Store, float] = {}  # when the main process last passed a task over because of it
 
         if app.conf.broker_transport_options.get("wait_for_stores", True):
             self._find_stores(app)
@@ -111,16 +110,14 @@ class Outage:
         return self._backends.get((type(backend), backend.url))
 
     def down(self) -> list[Store]:
-        """Returns the stores whose refusal stands. A success refutes it after a second, unless a result waits."""
-        refuted_until = min(self._progress.succeeded_at, time.monotonic() - 1)
+        """Returns the stores whose refusal stands. A success refutes it, unless tasks or results still wait for the store."""
+        refuted_until = min(self._progress.succeeded_at, time.monotonic() - _MINUTE)
         return [
             store for store in self._stores if (status := store.status).refusing
-            and (status.refused_at > refuted_until or status.awaited_at > status.accepted_at)
+            and (status.needed_at > refuted_until or status.awaited_at > status.accepted_at)
         ]
 
     def paused(self) -> bool:
-        if not self._stores:
-            return False
         return time.monotonic() < self._progress.paused_at + (self._progress.pause or 1) and bool(self.down())
 
     def pause(self, request: Any) -> None:
@@ -132,35 +129,19 @@ class Outage:
 
     def pass_over(self, previous_error: str, acks_late: bool) -> float:
         """The main process calls it before a task starts. It returns 0, or the delay with which to release it unrun."""
-        if previous_error and (note := GiveBacks(previous_error)).waits(self._last_success()):
-            if any(store.hint == note.store and self._holds_up(store, note.writes) for store in self._stores):
-                return DELAYS[note.count - 1]
+        if previous_error:
+            note, succeeded_at = GiveBacks(previous_error), self._progress.succeeded_at
+            named = (store for store in self._stores if store.hint == note.store)
+            if note.waits(succeeded_at and time.time() - (time.monotonic() - succeeded_at)):
+                if any(self.refuses(store, note.writes, cached=True) for store in named):
+                    return DELAYS[note.count - 1]
 
         if not acks_late:  # the server deletes it when it starts, so it must not be the one that tests the check
             for store in self._stores:
-                recent = store.status.refusing and time.monotonic() < store.status.refusing_since + _EARLY_ACK_WAIT
-                if recent and self._holds_up(store, store.status.for_writes):
+                recent = store.status.refusing and time.monotonic() < store.status.since + _EARLY_ACK_WAIT
+                if recent and self.refuses(store, store.status.for_writes, cached=True):
                     return DELAYS[0]
         return 0
-
-    def _last_success(self) -> float:
-        """Returns its Unix time, or 0."""
-        succeeded_at: float = self._progress.succeeded_at
-        return succeeded_at and time.time() - (time.monotonic() - succeeded_at)
-
-    def _holds_up(self, store: Store, writes: bool) -> bool:
-        """Waits for a probe only if there is no fresh verdict. From then on, _watch keeps a refusal fresh."""
-        status = store.status
-        if not self._needed(store) and (status.fails(writes) or time.monotonic() >= status.asked_at + 1):
-            self.refuses(store, writes, max_age=1)
-
-        if holds_up := status.fails(writes):
-            self._needed_at[store] = time.monotonic()
-        return holds_up
-
-    def _needed(self, store: Store) -> bool:
-        """Reports whether tasks are being passed over because of a store. _watch then probes it every second."""
-        return store.status.refusing and time.monotonic() < self._needed_at.get(store, -math.inf) + _MINUTE
 
     def excuse(self, request: Any, *errors: object) -> StoreDown | None:
         """Returns the reason to give back the calling thread's task, if its error blames a store that is or was down."""
@@ -187,27 +168,22 @@ class Outage:
         for store in self._stores:
             status = store.status
             writes = status.writing_at > max(started_at, status.accepted_at)
-            if not (store in self.down() and status.fails(writes)):
-                if (reason := store.ask(writes)) and (writes or status.hangs):
-                    status.note_refusal(reason)
-            if (writes or status.hangs) and (store in self.down() or started_at < status.down_at):
+            if store not in self.down():
+                store.ask()
+            if (writes or status.hangs) and (status.hold_up(writes) or started_at < status.down_at):
                 return self.give_back(request, store, summary)
         return None
 
-    def refuses(self, store: Store, writes: bool = True, max_age: float = 0) -> bool:
-        """Probes a store, unless it worked within max_age. See Status.fails for writes."""
-        status, since = store.status, time.monotonic() - max_age
+    def refuses(self, store: Store, writes: bool = True, cached: bool = False) -> bool:
+        """Checks a store for a task, as Status.hold_up does. With cached, the verdict may be a second old."""
+        status, now = store.status, time.monotonic()
 
         # Threads that fail together share a probe, or else they could use up the store's connections.
         with self._locks.setdefault(os.getpid(), threading.Lock()):
-            if status.fails(writes) and store in self.down():
-                return True
-            if not status.fails(writes) and status.accepted_at > since:
-                return False
-
-            if reason := store.ask(writes):
-                status.note_refusal(reason)
-            return bool(reason)
+            fresh = max(status.asked_at, status.accepted_at) > now - 1 if cached else status.accepted_at > now
+            if not fresh and not (status.fails(writes) and store in self.down()):  # _watch keeps that verdict fresh
+                store.ask()
+            return status.hold_up(writes)
 
     def wait(self, store: Store, seconds: float) -> None:
         """Waits for some seconds, or only one if the store works by then. Raises StoreDown if the worker stops."""
@@ -232,42 +208,32 @@ class Outage:
 
     def _watch(self, send_hint: Callable[[str | None], None]) -> None:
         logged = hint = None
-        hinted_at = logged_at = probed_at = -math.inf
+        hinted_at = logged_at = -math.inf
         while not self._progress.stopped:
             now, down = time.monotonic(), self.down()
-            awaited = down or [store for store in self._stores if self._needed(store)]
             if logged and not logged.status.refusing:
                 log.warning("%s accepts writes again", logged.name)
                 logged = None
-            if awaited and now >= logged_at + _MINUTE:
-                logged, logged_at = awaited[0], now
-                pauses = down and (self._progress.pause or not self._needed(logged))
+            if down and now >= logged_at + _MINUTE:
+                logged, logged_at = down[0], now
                 log.warning(
                     "%s does not accept writes (%s), so %s until it does", logged.name,
                     logged.status.reason.decode(errors="ignore"),
-                    "the worker pauses between jobs" if pauses else "the jobs that need it wait",
+                    "the worker pauses between jobs" if self._progress.pause else "the jobs that need it wait",
                 )
 
-            wanted = awaited[0].hint if awaited else None
+            wanted = down[0].hint if down else None
             if wanted != hint or (hint and now >= hinted_at + _HINT_INTERVAL):
                 hint, hinted_at = wanted, now
                 send_hint(hint)
 
-            if now >= probed_at + 1:
-                probed_at = now
-                self._probe_again(down)
-            for store in down:
-                store.status.down_at = time.monotonic() + _POLL
+            for store in self._stores:
+                # A refuted refusal is checked too, or else the next outage would count as a part of this one.
+                if store.status.refusing and now >= store.status.asked_at + (1 if store in down else _MINUTE):
+                    store.ask()
+                if store in down:
+                    store.status.down_at = time.monotonic() + _POLL
             time.sleep(_POLL)
-
-    def _probe_again(self, down: list[Store]) -> None:
-        """A refuted refusal is checked once a minute, or else the next outage would count as a part of this one."""
-        for store in self._stores:
-            if self._needed(store):
-                if reason := store.ask(store.status.for_writes):  # no success refutes it, because those tasks still wait
-                    store.status.note_refusal(reason)
-            elif store in down or (store.status.refusing and time.monotonic() >= store.status.asked_at + _MINUTE):
-                store.ask()
 
 
 def _note_start(sender: Any, **_: object) -> None:

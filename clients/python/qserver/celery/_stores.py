@@ -32,32 +32,37 @@ class Status(ctypes.Structure):
     """What a worker and its child processes know about a store. Times are on the monotonic clock."""
 
     _fields_ = (
-        ("reason", ctypes.c_char * _MAX_REASON),
-        ("for_writes", ctypes.c_bool),  # a refused write has led to a probe, and none has passed since
-        ("hangs", ctypes.c_bool),  # the last probe that failed has timed out
         ("asked_at", ctypes.c_double),  # when the last probe ended
-        ("read_only_at", ctypes.c_double),  # the same if it raised ReadOnly, and otherwise 0
-        ("refusing_since", ctypes.c_double),
-        ("refused_at", ctypes.c_double),
+        ("accepted_at", ctypes.c_double),  # when the last probe that passed, or result that was stored, began
+        ("failed_at", ctypes.c_double),  # when the last probe that failed ended. The next three describe that probe
+        ("reason", ctypes.c_char * _MAX_REASON),
+        ("read_only", ctypes.c_bool),
+        ("hangs", ctypes.c_bool),
+        ("since", ctypes.c_double),  # when it became unreachable or read-only, or first held up a task after that
+        ("needed_at", ctypes.c_double),  # when it last held up a task
+        ("for_writes", ctypes.c_bool),  # it has refused a task's write, and has accepted nothing since
         ("down_at", ctypes.c_double),  # when it was last known to be down
-        ("accepted_at", ctypes.c_double),  # a probe or a result
         ("writing_at", ctypes.c_double),  # when a task last began to store its result
         ("awaited_at", ctypes.c_double),  # when a task last began to wait, to do that again
     )
 
-    @property
-    def refusing(self) -> bool:
-        return bool(self.refused_at > self.accepted_at)
-
     def fails(self, writes: bool) -> bool:
         """Returns the latest verdict for a task. writes says whether its error was a refusal to write."""
-        return writes if self.read_only_at > self.accepted_at else self.refusing
+        return bool(self.failed_at > self.accepted_at and (writes or not self.read_only))
 
-    def note_refusal(self, reason: str) -> None:
-        if not self.refusing:
-            self.refusing_since = time.monotonic()
-        self.reason = reason.encode(errors="replace")[:_MAX_REASON]
-        self.refused_at = self.down_at = time.monotonic()
+    @property
+    def refusing(self) -> bool:
+        """Reports whether it has held up a task, and still would."""
+        return bool(self.needed_at > self.accepted_at and self.fails(self.for_writes))
+
+    def hold_up(self, writes: bool) -> bool:
+        """Like fails, but records that the task needs the store."""
+        if fails := self.fails(writes):
+            if self.needed_at < self.since:
+                self.since = time.monotonic()
+            self.for_writes = writes or (self.for_writes and self.refusing)
+            self.needed_at = self.down_at = time.monotonic()
+        return fails
 
 
 def shared(structure: Any) -> Any:
@@ -92,8 +97,8 @@ class Store:
     def _fault(self, error: BaseException) -> Fault | None:
         return sql_fault(error)
 
-    def ask(self, writes: bool = False) -> str | None:
-        """Returns why the store fails the check, or None. Each step gets a few seconds. See Status.fails for writes."""
+    def ask(self) -> str | None:
+        """Updates the status, and returns why the store does not accept writes, or None. Each step gets a few seconds."""
         began, answers = time.monotonic(), list[Exception | None]()
 
         def run() -> None:
@@ -108,19 +113,20 @@ class Store:
         thread.start()
         _await_probe(thread)
 
-        error = answers[0] if answers else TimeoutError("it does not answer")
-        status, read_only = self.status, isinstance(error, ReadOnly)
-        status.asked_at = time.monotonic()
-        status.read_only_at = status.asked_at if read_only else 0
-        status.for_writes = bool(error) and (writes or status.for_writes)
-        if not error or (read_only and not status.for_writes):
+        status, now = self.status, time.monotonic()
+        status.asked_at = now
+        if not (error := answers[0] if answers else TimeoutError()):
             status.accepted_at = max(status.accepted_at, began)
-        else:
-            status.hangs = not read_only and status.asked_at - began > _TIMEOUT / 2  # libpq's timeouts are rounded
-
-        if not error or (read_only and not writes):
             return None
-        return str(error) if read_only or not answers else f"{type(error).__name__}: {error}".partition("\n")[0]
+
+        read_only = isinstance(error, ReadOnly)
+        if not status.fails(writes=True) or status.read_only != read_only:
+            status.since = now
+        reason = "it is read-only" if read_only else describe(error).partition("\n")[0] if answers else "it does not answer"
+        status.reason, status.read_only = reason.encode(errors="replace")[:_MAX_REASON], read_only
+        status.hangs = not read_only and now - began > _TIMEOUT / 2  # libpq's timeouts are rounded
+        status.failed_at = now
+        return reason
 
     def _probe(self) -> None:
         """Raises if the store is unavailable. A store that forbids the probe counts as writable."""
@@ -151,7 +157,7 @@ class Redis(Store):
             with suppress(NoPermissionError):
                 client.set(self.backend.get_key_for_task(_PROBE_ID), 1, xx=True)  # the key does not exist
         except ReadOnlyError as error:
-            raise ReadOnly("it is read-only") from error
+            raise ReadOnly from error
         finally:
             client.connection_pool.disconnect()
 
@@ -301,4 +307,4 @@ def _probe_sql(vendor: str, cursor: Any, always_written: bool) -> None:
         if not any(cls.__name__ in _BAD_QUERY for cls in type(error).__mro__):
             raise
     if read_only:
-        raise ReadOnly("it is read-only")
+        raise ReadOnly
