@@ -80,7 +80,7 @@ class Base(unittest.TestCase):
             self.errors[request.id] = repr(error)
             return None
 
-        self.errors[request.id] = request.give_backs.next_error(down.store, down.reason)
+        self.errors[request.id] = request.give_backs.next_error(down.hint, down.reason)
         return _give_backs.DELAYS[request.give_backs.next - 1]
 
     def attempt(self, task_id: str, error: Exception = LOST) -> float | None:

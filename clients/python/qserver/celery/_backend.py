@@ -10,9 +10,11 @@ from typing import Any
 from celery import states
 from celery.exceptions import Reject
 
+from .._commands import MAX_REASON
 from .._keeper import log
 from ._faults import is_time_limit
 from ._outage import SPENT, StoreDown, outage_of
+from ._reasons import STORED_FAILURE, reason_for_result
 from ._stores import Redis
 
 _NOT_STARTED = "_qserver_not_started"  # an attribute of a task's request
@@ -22,15 +24,20 @@ _MAX_DOUBT = 3600  # seconds for which a write is repeated although the backend 
 
 
 @cache
-def wait_for_backend(backend_class: Any) -> None:
-    """Repeats a write after an outage, so that a task that has run need not run again."""
-    if hasattr(backend_class, "_store_result"):
-        backend_class._store_result = _waiting(backend_class._store_result, idempotent=True)
-        backend_class.on_chord_part_return = _waiting(backend_class.on_chord_part_return, idempotent=False)
+def adapt_backend(cls: Any) -> None:
+    """Takes the class, because each thread has its own instance. Call this before the pool forks."""
+    cls.store_result = _noting_states(cls.store_result)
+    cls.mark_as_retry = _tolerating_errors(cls.mark_as_retry)
+    if hasattr(cls, "_store_result"):
+        cls._store_result = _waiting(cls._store_result, idempotent=True)
+        cls.on_chord_part_return = _waiting(cls.on_chord_part_return, idempotent=False)
 
 
 def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
-    """The check may be wrong, so the write is also repeated while the check fails, at growing intervals."""
+    """Repeats a write after an outage, so that a task that has run need not run again.
+
+    The check may be wrong, so the write is also repeated while the check fails, at growing intervals.
+    """
     @wraps(write)
     def wait_and_write(backend: Any, *args: Any, **kwargs: Any) -> Any:
         outage = outage_of(backend.app)
@@ -102,33 +109,28 @@ def _is_start(
     return bool(state == states.STARTED and by_celery and task.track_started and task.acks_late)
 
 
-@cache
-def tolerate_unstored_retries(backend_class: Any) -> None:
+def _tolerating_errors(original: Callable[..., Any]) -> Callable[..., Any]:
     """Celery stores RETRY after it has sent the next try. An error there would bury a task that is still going on."""
-    original = backend_class.mark_as_retry
-
     @wraps(original)
     def mark_as_retry(backend: Any, task_id: str, *args: Any, **kwargs: Any) -> Any:
         with surviving(f"store the state RETRY of task {task_id}"):
             return original(backend, task_id, *args, **kwargs)
 
-    backend_class.mark_as_retry = mark_as_retry
+    return mark_as_retry
 
 
-@cache
-def release_unstarted(backend_class: Any) -> None:
-    """Releases a task that Celery would fail because it cannot store STARTED, even if no outage is found.
+def _noting_states(original: Callable[..., Any]) -> Callable[..., Any]:
+    """Notes a task's own FAILURE, and releases a task whose STARTED cannot be stored, even if no outage is found.
 
-    Celery handles that error by storing FAILURE. Only an exception from this second store leaves its tracer.
+    Celery handles the error of STARTED by storing FAILURE. Only an exception from this second store leaves its tracer.
     """
-    original = backend_class.store_result
-
     @wraps(original)
     def store_result(backend: Any, *args: Any, **kwargs: Any) -> Any:
         request = kwargs.get("request")
         if reason := getattr(request, _NOT_STARTED, None):
             raise Reject(reason, requeue=True)
 
+        _note_failure(backend.app.current_task, *args, **kwargs)
         try:
             return original(backend, *args, **kwargs)
         except Exception as error:
@@ -136,7 +138,12 @@ def release_unstarted(backend_class: Any) -> None:
                 setattr(request, _NOT_STARTED, f"cannot store the state STARTED: {type(error).__name__}: {error}")
             raise
 
-    backend_class.store_result = store_result
+    return store_result
+
+
+def _note_failure(task: Any, task_id: object = None, result: object = None, state: object = None, *_: object, **__: object) -> None:
+    if task and task.request.id == task_id:
+        setattr(task.request, STORED_FAILURE, reason_for_result(result)[:MAX_REASON] if state == states.FAILURE else None)
 
 
 @contextmanager

@@ -26,13 +26,13 @@ from .._keeper import log
 from ._faults import READ_ONLY, is_time_limit
 from ._give_backs import DELAYS, GiveBacks
 from ._options import is_configured
-from ._stored_failures import attach_stored_failure, stored_failure
+from ._reasons import STORED_FAILURE
 from ._stores import DjangoDatabase, Store, default_database, shared, store_of_backend
 
 STARTED_AT = "qserver_started_at"  # a property of a task, on the monotonic clock
 SPENT = "qserver_spent"  # a property of a task: it has no give-back left
+GIVE_BACK = "_qserver_give_back"  # an attribute of a Reject or an Ignore: the StoreDown that takes its place
 _OUTAGE = "_qserver_outage"  # an attribute of the app
-_GIVE_BACK = "_qserver_give_back"  # an attribute of an exception, because nothing else leaves a child process
 _WITHHELD_RETRY = "_qserver_withheld_retry"  # an attribute of a request: the call that a give-back replaces
 _OWN_FAILURE = "_qserver_own_failure"  # another: it has failed, and no outage excuses that
 _POLL = 0.1  # seconds between looks at the memory that the processes share
@@ -44,18 +44,9 @@ _EARLY_ACK_WAIT = 15 * _MINUTE  # from the start of an outage, for tasks that a 
 class StoreDown(Reject):
     """Takes the place of a task's outcome. The task returns to its queue without using an attempt."""
 
-    store = ""  # the hint of the store that it waits for
-
-    @classmethod
-    def of(cls, store: Store, summary: str) -> "StoreDown":
-        down = cls(summary, requeue=True)
-        down.store = store.hint
-        return down
-
-
-def reason_to_give_back(error: object) -> StoreDown | None:
-    """Returns None unless the task's own process has decided to give it back."""
-    return error if isinstance(error, StoreDown) else getattr(error, _GIVE_BACK, None)
+    def __init__(self, summary: str, hint: str) -> None:
+        super().__init__(summary, requeue=True)
+        self.args, self.hint = (summary, hint), hint  # pickle passes args to the constructor
 
 
 def outage_of(app: Any) -> "Outage | None":
@@ -157,7 +148,7 @@ class Outage:
         """Pauses the worker if the store is still down. Returns None if the task has no give-back left."""
         if store.status.refusing:
             self.pause(request)
-        return None if _property(request, SPENT, False) else StoreDown.of(store, summary)
+        return None if _property(request, SPENT, False) else StoreDown(summary, store.hint)
 
     def excuse_kill(self, request: Any, summary: str) -> StoreDown | None:
         """Is excuse for a child that is killed at its time limit, and so leaves no stack.
@@ -190,7 +181,7 @@ class Outage:
         began = store.status.awaited_at = time.monotonic()
         while time.monotonic() < began + (seconds if store in self.down() else 1):
             if self._stopping() or self._progress.stopped or self._main not in (os.getpid(), os.getppid()):
-                raise StoreDown.of(store, f"the worker is stopping: {store.status.reason.decode(errors='ignore')}")
+                raise StoreDown(f"the worker is stopping: {store.reason}", store.hint)
             try:
                 time.sleep(_POLL)
             except BaseException as error:  # the task's time limit does not apply to the wait
@@ -217,8 +208,7 @@ class Outage:
             if down and now >= logged_at + _MINUTE:
                 logged, logged_at = down[0], now
                 log.warning(
-                    "%s does not accept writes (%s), so %s until it does", logged.name,
-                    logged.status.reason.decode(errors="ignore"),
+                    "%s does not accept writes (%s), so %s until it does", logged.name, logged.reason,
                     "the worker pauses between jobs" if self._progress.pause else "the jobs that need it wait",
                 )
 
@@ -317,15 +307,15 @@ def _watch_tracer() -> None:
 
     def watch_discards(handle: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(handle)
-        def on_discard(info: Any, task: Any, request: Any, **kwargs: Any) -> Any:
-            result = handle(info, task, request, **kwargs)
+        def on_discard(info: Any, task: Any, request: Any, **kwargs: Any) -> None:
+            handle(info, task, request, **kwargs)
 
             error = info.retval
-            if info.state == states.IGNORED:
-                attach_stored_failure(request, error)
-            if error.args != ("Replaced by new task",) and (down := _excuse(task, request, error)):
-                setattr(error, _GIVE_BACK, None if stored_failure(error) else down)
-            return result
+            down = error.args != ("Replaced by new task",) and _excuse(task, request, error)
+            if info.state == states.IGNORED and (failure := getattr(request, STORED_FAILURE, None)):
+                setattr(error, STORED_FAILURE, failure)
+            elif down and down is not error:
+                setattr(error, GIVE_BACK, down)
 
         return on_discard
 

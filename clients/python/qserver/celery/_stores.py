@@ -80,6 +80,11 @@ class Store:
         self.backend = backend
         self.status: Status = shared(Status)
 
+    @property
+    def reason(self) -> str:
+        """Says why its last failed probe failed."""
+        return str(self.status.reason.decode(errors="ignore"))
+
     def blame(self, *errors: object) -> str | None:
         """Returns the summary of the cause that is this kind of store's own failure, if there is one.
 
