@@ -12,7 +12,6 @@ import traceback
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import NamedTuple
 from urllib.parse import quote
 
 from .records import GroupedMessage, Job
@@ -28,16 +27,6 @@ _MAX_NAME = 128  # bytes of a group name or job key
 _NAME_PREFIX = 23  # characters that a longer one keeps
 _UNNOTED_DELAY = 60  # seconds. Nothing else limits the repeats of a job that is given back without its note
 _WORD = re.compile(r"[^\x00-\x20\x7f/]+")
-
-
-class GiveBack(NamedTuple):
-    """A requeue with a note, and one without for a server that refuses the note."""
-
-    noted: bytes
-    fallback: bytes
-
-
-Outcome = bytes | GiveBack
 
 
 def word(what: str, value: str, limit: int = MAX_KEY) -> str:
@@ -223,35 +212,24 @@ def info(queues: Sequence[str], receipt: int) -> bytes:
     return _get(queues, "info", f"id={receipt}")
 
 
-def addressed(command: Outcome, queue: str) -> bytes:
+def addressed(command: bytes, queue: str) -> bytes:
     """Replaces the queue name in one of the following commands about a job.
 
-    Their options are in flags, so the name is the whole key. Of a GiveBack, it returns the command with the note.
+    Their options are in flags, so the name is the whole key.
     """
-    if isinstance(command, GiveBack):
-        return addressed(command.noted, queue)
-
     verb, _, rest = command.split(b" ", 2)
     return b" ".join((verb, queue.encode(), rest))
 
 
-def with_receipt(command: Outcome, receipt: int) -> Outcome:
+def with_receipt(command: bytes, receipt: int) -> bytes:
     """Makes a job's outcome apply to another delivery of its message."""
-    if isinstance(command, GiveBack):
-        return GiveBack(*(_with_receipt(each, receipt) for each in command))
-    return _with_receipt(command, receipt)
-
-
-def _with_receipt(command: bytes, receipt: int) -> bytes:
     verb, queue, rest = command.split(b" ", 2)
     return b" ".join((verb, queue, re.sub(rb"(^C|,id=)\d+", rb"\g<1>%d" % receipt, rest, count=1)))
 
 
-def reporting(command: Outcome, seconds: float, skipped: str | None) -> Outcome:
+def reporting(command: bytes, seconds: float, skipped: str | None) -> bytes:
     """Adds to a job's outcome how long it ran, and in one word why it has no result."""
     flag = b" Prun_us=%d%b\r\n" % (seconds * 1e6, b",skipped=" + skipped.encode() if skipped else b"")
-    if isinstance(command, GiveBack):
-        return GiveBack(*(each.replace(b"\r\n", flag, 1) for each in command))
     return command.replace(b"\r\n", flag, 1)
 
 
@@ -269,10 +247,15 @@ def requeue(job: Job, delay: float = 0) -> bytes:
     return f"md {job.queue} C{job.receipt} Lrequeue={duration('delay', delay)}{position}\r\n".encode()
 
 
-def give_back(job: Job, error: str, delay: float) -> GiveBack:
+def give_back(job: Job, error: str, delay: float) -> bytes:
     """Like requeue with a delay, but also replaces the job's error."""
-    noted = _failure(job.queue, job.receipt, error, f"requeue={duration('delay', delay)},position=back")
-    return GiveBack(noted, fallback=requeue(job, _UNNOTED_DELAY))
+    return _failure(job.queue, job.receipt, error, f"requeue={duration('delay', delay)},position=back")
+
+
+def without_note(command: bytes) -> bytes | None:
+    """Turns a give-back into a requeue, for a server that cannot store its note. Returns None for other commands."""
+    match = re.match(rb"ms (\S+) \d+ Lfail,id=(\d+),requeue=\w+(.*\r\n)", command)
+    return b"md %b C%b Lrequeue=%dms%b" % (match[1], match[2], _UNNOTED_DELAY * 1000, match[3]) if match else None
 
 
 def retry(queue: str, receipt: int, message: GroupedMessage, error: str, seconds: float) -> bytes:

@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from ._commands import Outcome
 from ._forks import resume
 from ._keeper_process import (
     Canceled, Connected, Extended, Failed, Fatal, Key, LeaseLost, LogLine, Report, Update, frame, unframe,
@@ -75,7 +74,7 @@ class Keeper:
         """Reports whether an extension has found the unsettled job canceled."""
         return (job.queue, job.receipt, job.id) in self._canceled
 
-    def settle(self, job: Job, command: Outcome, unfinished: bool = False) -> None:
+    def settle(self, job: Job, command: bytes, unfinished: bool = False) -> None:
         """Sends the job's outcome in the background, even if the worker dies meanwhile.
 
         Outcomes wait a moment to share a round trip, except one that another job may be waiting for.

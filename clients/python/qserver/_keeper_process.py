@@ -22,7 +22,7 @@ from .url import URL
 
 Key = tuple[str, int, int]  # queue, receipt, message ID
 # The command that settles a job, or None to start extending its lease. Then the job to report as Canceled.unfinished.
-Update = tuple[Key, commands.Outcome | None, Job | None]
+Update = tuple[Key, bytes | None, Job | None]
 _BATCH_TIME = 0.005  # acks that arrive within this time share a round trip, unless the bell rings
 _UNUSED_RECEIPT = 2**53 - 1  # the highest that the server accepts
 
@@ -109,8 +109,8 @@ class _Leases:
         self._probe = commands.extend(url.stored_name(queue), _UNUSED_RECEIPT, lease)  # a slave would answer a ping
         self._held: set[Key] = set()
         self._canceled: set[Key] = set()  # they stay held until they are settled, so that their batches wait
-        self._extensions: dict[Key, commands.Outcome] = {}
-        self._outcomes: dict[Key, commands.Outcome] = {}
+        self._extensions: dict[Key, bytes] = {}
+        self._outcomes: dict[Key, bytes] = {}
         self._unfinished: dict[Key, Job] = {}  # of _outcomes
         self._input = bytearray()
         self._pauses: Iterator[float] | None = None  # set while requests fail
@@ -175,7 +175,7 @@ class _Leases:
     def _extension(self, key: Key) -> bytes:
         return commands.ask_canceled(key[0], key[1], self._lease)
 
-    def _send(self, pending: dict[Key, commands.Outcome]) -> None:
+    def _send(self, pending: dict[Key, bytes]) -> None:
         if not (keys := list(islice(pending, MAX_PIPELINE))):
             return
 
@@ -185,8 +185,8 @@ class _Leases:
             if isinstance(reply, PermissionDenied):
                 _warn(key, f"message {key[2]} will run again when its lease expires: {reply}")
                 _report(Fatal(reply))
-            elif isinstance(reply, Refused) and isinstance(outcome := pending[key], commands.GiveBack):
-                pending[key] = outcome.fallback
+            elif isinstance(reply, Refused) and (unnoted := commands.without_note(pending[key])):
+                pending[key] = unnoted
                 self._report_refused_note(reply)
                 continue
             elif isinstance(reply, Error):

@@ -188,7 +188,7 @@ class GiveBacks(OutageCase):
     def give_back(self, job: Job, count: int, age: int = 0) -> None:
         """Does what another worker did some seconds ago."""
         note = f"waiting for results: OSError: earlier\ngive-back {count} at {int(time.time()) - age}"
-        self.client._pool.call(_commands.give_back(job, note, 0.001).noted)
+        self.client._pool.call(_commands.give_back(job, note, 0.001))
 
     def errors(self) -> str:
         lists = (self.api(f"messages?state={state}")["messages"] for state in ("ready", "reserved", "delayed"))

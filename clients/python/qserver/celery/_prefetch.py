@@ -120,9 +120,7 @@ class Prefetcher:
                 self._claims[key] = ledger().claim(receipt)
             return self._claims[key]
 
-    def settle(
-        self, job: Job, command: commands.Outcome, is_ack: bool = False, buries: bool = False, canceled: bool = False,
-    ) -> None:
+    def settle(self, job: Job, command: bytes, is_ack: bool = False, buries: bool = False, canceled: bool = False) -> None:
         """Reports a job's outcome from any thread. Only the first outcome counts.
 
         Any other outcome than these two releases the job. If that finds it canceled, it appears in canceled.

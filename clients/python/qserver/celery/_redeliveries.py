@@ -7,7 +7,6 @@ copy of the task then, or have run it. That copy takes over the new delivery, so
 import time
 from collections import OrderedDict
 
-from .._commands import Outcome
 from ..records import Job
 
 _Message = tuple[str, int, int, int]
@@ -26,9 +25,9 @@ class Redeliveries:
     def __init__(self) -> None:
         self._latest: dict[_Message, Job] = {}  # the latest delivery of each unsettled message
         self._repeated: set[_Message] = set()  # those with several deliveries
-        self._acks: OrderedDict[_Message, tuple[Outcome, float]] = OrderedDict()  # each with its expiry
+        self._acks: OrderedDict[_Message, tuple[bytes, float]] = OrderedDict()  # each with its expiry
 
-    def ack_of(self, job: Job) -> Outcome | None:
+    def ack_of(self, job: Job) -> bytes | None:
         """Returns the recent ack of an earlier delivery, which the server must have missed."""
         entry = self._acks.get(_message(job))
         return entry[0] if entry and time.monotonic() < entry[1] else None
@@ -44,7 +43,7 @@ class Redeliveries:
     def latest(self, job: Job) -> Job:
         return self._latest.get(_message(job), job) if self._repeated else job
 
-    def settle(self, job: Job, ack: Outcome | None, prefetch_limit: int) -> Job:
+    def settle(self, job: Job, ack: bytes | None, prefetch_limit: int) -> Job:
         """Returns the delivery to report the outcome for. ack is None if the message stays on the server."""
         message = _message(job)
         self._repeated.discard(message)
