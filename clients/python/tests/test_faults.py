@@ -40,7 +40,7 @@ def interrupted(*modules: str) -> Exception:
 class Faults(unittest.TestCase):
     def check(self, store: Store, wanted: str, *errors: Exception) -> None:
         for error in errors:
-            summary = store.blame(error)
+            _fault, summary = store.blame(error) or (None, "")
             got = "own" if not summary else "write" if READ_ONLY.search(summary) else "connection"
             self.assertEqual(got, wanted, f"{error!r}, {error.__cause__!r}: {summary}")
 

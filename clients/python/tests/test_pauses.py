@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 from celery import Celery, signals
+from celery.backends.base import BaseBackend
 from qserver.celery import _backend, _give_backs, _outage, _stores
 
 
@@ -16,7 +17,7 @@ class OperationalError(Exception):
     __module__ = "MySQLdb"
 
 
-LOST, REFUSED = OperationalError(2013, "lost"), OperationalError(1021, "disk full")
+LOST, REFUSED, SLOW = OperationalError(2013, "lost"), OperationalError(1021, "disk full"), OperationalError(3024, "timeout")
 
 
 class Clock:
@@ -323,16 +324,25 @@ class Checks(Base):
 
     def test_replica(self) -> None:
         self.probe.side_effect = _stores.ReadOnly
-        self.assertIsNone(self.attempt("a"))
+        self.assertIsNone(self.attempt("a", SLOW))
         self.assertEqual(self.attempt("b", REFUSED), 5)
         self.assertEqual(self.pass_over("c", acks_late=False), 5)
-        self.assertIsNone(self.attempt("a"))
+        self.assertIsNone(self.attempt("a", SLOW))
 
         self.boot()
         self.probe.side_effect = _stores.ReadOnly
         self.errors["a"] = "waiting for results: refused\ngive-back 1 at 1800001000"
         self.assertEqual([self.pass_over(name) for name in "abab"], [0, 5, 0, 5])
         self.assertEqual(self.probe.call_count, 1)
+
+    def test_lost_connection_that_leads_to_a_standby(self) -> None:
+        self.probe.side_effect = _stores.ReadOnly
+        self.assertEqual(self.attempt("a"), 5)
+        self.assertEqual((self.outage.paused(), self.pass_over("a"), self.pass_over("b", acks_late=False)), (False, 0, 0))
+
+        self.attempt("b", REFUSED)
+        self.sit_out()
+        self.assertEqual((self.attempt("a"), self.outage.paused()), (10, False))
 
     def test_primary_that_returns_as_a_standby(self) -> None:
         self.attempt("a")

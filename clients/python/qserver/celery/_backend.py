@@ -56,8 +56,8 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
             except (MemoryError, StoreDown):
                 raise
             except BaseException as error:
-                summary = store.blame(error) if isinstance(error, Exception) else None
-                if not (summary or (wait and is_time_limit(error))) or store.in_transaction():  # a repeated write can hang
+                blame = store.blame(error) if isinstance(error, Exception) else None
+                if not (blame or (wait and is_time_limit(error))) or store.in_transaction():  # a repeated write can hang
                     raise
 
                 store.disconnect(backend)
@@ -69,7 +69,7 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
 
                 request = getattr(backend.app.current_task, "request", None)
                 if _is_start(backend, *args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
-                    if down := outage.give_back(request, store, summary or ""):
+                    if down := outage.give_back(request, store, blame[1] if blame else ""):
                         raise down from error
                     raise
 

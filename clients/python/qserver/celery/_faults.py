@@ -6,29 +6,33 @@ application may lack any of the clients.
 
 import re
 import traceback
-from enum import Enum, auto
+from enum import IntEnum, auto
 
 from celery.exceptions import SoftTimeLimitExceeded
 
 READ_ONLY = re.compile("read.?only", re.IGNORECASE)
 
 _DRIVERS = {"psycopg", "psycopg2", "psycopg_pool", "MySQLdb", "pymysql", "mysql", "mariadb", "sqlite3"}
-_POSTGRESQL_UNAVAILABLE = "08", "28", "3D000", "53300", "57014", "57P0", "25P03", "25P04"  # prefixes of the SQLSTATE
+_POSTGRESQL_UNAVAILABLE = "08", "28", "3D000", "53300", "57P0", "25P03", "25P04"  # prefixes of the SQLSTATE
 _POSTGRESQL_REFUSED = "25006", "53100"
 _MYSQL_UNAVAILABLE = {
     1152, 1158, 1159, 1160, 1161, 1927, 2002, 2003, 2005, 2006, 2013, 2026, 2055, 4031, 9001, 9002,  # no connection
     1044, 1045, 1049, 1129, 1130, 1698, 1862, 3118, 4151,  # the login
-    1040, 1203, 1226, 1047, 1053, 1969, 3024,  # too many connections, starting or stopping, a statement's timeout
+    1040, 1203, 1226, 1047, 1053,  # too many connections, starting or stopping
 }
 _MYSQL_REFUSED = 1021, 1114, 1792, 1836, 1874
 _MYSQL_OPTION = 1290  # any option that prevents a statement
+_STATEMENT_TIMEOUTS = "57014", 1969, 3024  # of PostgreSQL, MariaDB and MySQL
 _SQLITE_UNAVAILABLE, _SQLITE_REFUSED = (10, 14), (8, 13)
 _REDIS_REFUSED = re.compile(r"\b(READONLY|OOM|MISCONF|NOREPLICAS|BUSY|LOADING|MASTERDOWN|CLUSTERDOWN)\b")
 # The modules in which a client waits, or is interrupted.
 _WAITING = {"socket", "ssl", "selectors", "threading", "queue", "gevent", "eventlet", "psycogreen", "billiard"}
 
 
-class Fault(Enum):
+class Fault(IntEnum):
+    """If an error's causes have several, the last of these counts."""
+
+    TIMEOUT = auto()
     UNAVAILABLE = auto()
     REFUSED_WRITE = auto()
 
@@ -51,7 +55,7 @@ def is_time_limit(error: BaseException) -> bool:
 
 def sql_fault(error: BaseException) -> Fault | None:
     if _interrupts(error, "django.db.backends", "django.db.utils", "sqlalchemy", *_DRIVERS):
-        return Fault.UNAVAILABLE
+        return Fault.TIMEOUT
 
     # A wrapper has no code, so it decides only for another driver, or for its own pool.
     wrappers = () if error.__cause__ and _classes(error.__cause__, *_DRIVERS) else ("django", "sqlalchemy")
@@ -63,9 +67,9 @@ def sql_fault(error: BaseException) -> Fault | None:
         return _fault(code in _SQLITE_REFUSED, code in _SQLITE_UNAVAILABLE)
     if isinstance(number, int) and number > 0 and _classes(error, *_DRIVERS):
         read_only = number == _MYSQL_OPTION and READ_ONLY.search(str(error))
-        return _fault(read_only or number in _MYSQL_REFUSED, number in _MYSQL_UNAVAILABLE)
+        return _fault(read_only or number in _MYSQL_REFUSED, number in _MYSQL_UNAVAILABLE, number in _STATEMENT_TIMEOUTS)
     if state := getattr(error, "pgcode", None) or getattr(error, "sqlstate", None):
-        return _fault(state in _POSTGRESQL_REFUSED, state.startswith(_POSTGRESQL_UNAVAILABLE))
+        return _fault(state in _POSTGRESQL_REFUSED, state.startswith(_POSTGRESQL_UNAVAILABLE), state in _STATEMENT_TIMEOUTS)
 
     # Without a code, it has not come from the server. psycopg2 reports some lost connections with its base class.
     lost = (type(error).__module__, type(error).__name__) == ("psycopg2", "DatabaseError")
@@ -77,7 +81,7 @@ def redis_fault(error: BaseException) -> Fault | None:
     reply = str(error).rpartition("caused error: ")[2] if "ResponseError" in classes else ""  # a pipeline adds its command
     return _fault(
         classes & {"ReadOnlyError", "OutOfMemoryError", "ClusterDownError"} or _REDIS_REFUSED.search(reply),
-        classes & {"ConnectionError", "TimeoutError"} or _interrupts(error, "redis", "valkey"),
+        classes & {"ConnectionError", "TimeoutError"}, _interrupts(error, "redis", "valkey"),
     )
 
 
@@ -90,8 +94,8 @@ def backend_fault(error: BaseException, backend: type) -> Fault | None:
     ))
 
 
-def _fault(refused_write: object, unavailable: object) -> Fault | None:
-    return Fault.REFUSED_WRITE if refused_write else Fault.UNAVAILABLE if unavailable else None
+def _fault(refused_write: object, unavailable: object, timeout: object = False) -> Fault | None:
+    return Fault.REFUSED_WRITE if refused_write else Fault.UNAVAILABLE if unavailable else Fault.TIMEOUT if timeout else None
 
 
 def _classes(error: BaseException, *packages: str) -> set[str]:

@@ -23,7 +23,7 @@ from celery.exceptions import Reject, Retry
 
 from .._commands import describe
 from .._keeper import log
-from ._faults import READ_ONLY, is_time_limit
+from ._faults import Fault, is_time_limit
 from ._give_backs import DELAYS, GiveBacks
 from ._options import is_configured
 from ._reasons import STORED_FAILURE
@@ -136,17 +136,18 @@ class Outage:
 
     def excuse(self, request: Any, *errors: object) -> StoreDown | None:
         """Returns the reason to give back the calling thread's task, if its error blames a store that is or was down."""
-        blamed = [(store, summary, store.opened_at()) for store in self._stores if (summary := store.blame(*errors))]
-        for store, summary, opened_at in blamed:
+        blamed = [(store, *blame, store.opened_at()) for store in self._stores if (blame := store.blame(*errors))]
+        for store, fault, summary, opened_at in blamed:
             store.disconnect(store.backend)
-            refuses = self.refuses(store, writes=bool(READ_ONLY.search(summary)))
-            if refuses or min(opened_at, _property(request, STARTED_AT, math.inf)) < store.status.down_at:
-                return self.give_back(request, store, summary)
+            refuses = self.refuses(store, writes=fault is Fault.REFUSED_WRITE)
+            failed_over = fault is Fault.UNAVAILABLE and store.status.fails(writes=True)  # it is read-only now
+            if refuses or failed_over or min(opened_at, _property(request, STARTED_AT, math.inf)) < store.status.down_at:
+                return self.give_back(request, store, summary, pause=refuses)
         return None
 
-    def give_back(self, request: Any, store: Store, summary: str) -> StoreDown | None:
-        """Pauses the worker if the store is still down. Returns None if the task has no give-back left."""
-        if store.status.refusing:
+    def give_back(self, request: Any, store: Store, summary: str, pause: bool = True) -> StoreDown | None:
+        """Returns None if the task has no give-back left."""
+        if pause:
             self.pause(request)
         return None if _property(request, SPENT, False) else StoreDown(summary, store.hint)
 
@@ -162,7 +163,7 @@ class Outage:
             if store not in self.down():
                 store.ask()
             if (writes or status.hangs) and (status.hold_up(writes) or started_at < status.down_at):
-                return self.give_back(request, store, summary)
+                return self.give_back(request, store, summary, pause=status.fails(writes))
         return None
 
     def refuses(self, store: Store, writes: bool = True, cached: bool = False) -> bool:

@@ -85,19 +85,19 @@ class Store:
         """Says why its last failed probe failed."""
         return str(self.status.reason.decode(errors="ignore"))
 
-    def blame(self, *errors: object) -> str | None:
-        """Returns the summary of the cause that is this kind of store's own failure, if there is one.
+    def blame(self, *errors: object) -> tuple[Fault, str] | None:
+        """Returns the fault and the summary of the cause that is this kind of store's own failure, if there is one.
 
-        It matches READ_ONLY if a write was refused, because only this text reaches the task's next worker.
+        The summary matches READ_ONLY if a write was refused, because only this text reaches the task's next worker.
         """
         faults = [(cause, fault) for cause in causes(*errors) if (fault := self._fault(cause))]
         if not faults:
             return None
 
-        cause, fault = max(faults, key=lambda each: each[1] is Fault.REFUSED_WRITE)
+        cause, fault = max(faults, key=lambda each: each[1])
         summary = describe(cause).partition("\n")[0]
         marked = fault is not Fault.REFUSED_WRITE or READ_ONLY.search(summary[:MAX_SUMMARY])
-        return summary if marked else f"as if read-only: {summary}"
+        return fault, summary if marked else f"as if read-only: {summary}"
 
     def _fault(self, error: BaseException) -> Fault | None:
         return sql_fault(error)
