@@ -92,8 +92,8 @@ class Faults(unittest.TestCase):
 
     def test_redis(self) -> None:
         for wanted, replies in (
-            ("connection", ["NOAUTH x", "WRONGPASS x", "ERR max number of clients reached"]),
-            ("write", [f"{word} x" for word in "READONLY OOM MISCONF NOREPLICAS BUSY MASTERDOWN CLUSTERDOWN".split()]),
+            ("connection", ["NOAUTH x", "WRONGPASS x", "ERR max number of clients reached", "BUSY x", "MASTERDOWN x", "CLUSTERDOWN x"]),
+            ("write", [f"{word} x" for word in "READONLY OOM MISCONF NOREPLICAS".split()]),
             ("own", ["WRONGTYPE x", "BUSYGROUP x", "NOSCRIPT x", "NOPERM x", "ERR syntax error"]),
         ):
             for reply in replies:
@@ -103,6 +103,7 @@ class Faults(unittest.TestCase):
                 self.check(Store(None), "own", plain)
         self.check(Redis(None), "connection", redis.TimeoutError(), redis.BusyLoadingError())
         self.check(Redis(None), "own", redis.exceptions.LockError(), redis.WatchError())
+        self.assertEqual(Redis(None).blame(redis.ResponseError("MISCONF x"))[1], "read-only: ResponseError: MISCONF x")
 
     def test_time_limits(self) -> None:
         self.check(Store(None), "connection", interrupted("shop", "django.db.backends.utils"), interrupted("pymysql.connections", "socket"))

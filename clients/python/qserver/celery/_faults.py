@@ -24,7 +24,8 @@ _MYSQL_REFUSED = 1021, 1114, 1792, 1836, 1874
 _MYSQL_OPTION = 1290  # any option that prevents a statement
 _STATEMENT_TIMEOUTS = "57014", 1969, 3024  # of PostgreSQL, MariaDB and MySQL
 _SQLITE_UNAVAILABLE, _SQLITE_REFUSED = (10, 14), (8, 13)
-_REDIS_REFUSED = re.compile(r"\b(READONLY|OOM|MISCONF|NOREPLICAS|BUSY|LOADING|MASTERDOWN|CLUSTERDOWN)\b")
+_REDIS_REFUSED = re.compile(r"\b(READONLY|OOM|MISCONF|NOREPLICAS)\b")
+_REDIS_UNAVAILABLE = re.compile(r"\b(BUSY|LOADING|MASTERDOWN|CLUSTERDOWN)\b")
 # The modules in which a client waits, or is interrupted.
 _WAITING = {"socket", "ssl", "selectors", "threading", "queue", "gevent", "eventlet", "psycogreen", "billiard"}
 
@@ -80,8 +81,9 @@ def redis_fault(error: BaseException) -> Fault | None:
     classes = _classes(error, "redis", "valkey")
     reply = str(error).rpartition("caused error: ")[2] if "ResponseError" in classes else ""  # a pipeline adds its command
     return _fault(
-        classes & {"ReadOnlyError", "OutOfMemoryError", "ClusterDownError"} or _REDIS_REFUSED.search(reply),
-        classes & {"ConnectionError", "TimeoutError"}, _interrupts(error, "redis", "valkey"),
+        classes & {"ReadOnlyError", "OutOfMemoryError"} or _REDIS_REFUSED.search(reply),
+        classes & {"ConnectionError", "TimeoutError", "ClusterDownError"} or _REDIS_UNAVAILABLE.search(reply),
+        _interrupts(error, "redis", "valkey"),
     )
 
 

@@ -97,7 +97,7 @@ class Store:
         cause, fault = max(faults, key=lambda each: each[1])
         summary = describe(cause).partition("\n")[0]
         marked = fault is not Fault.REFUSED_WRITE or READ_ONLY.search(summary[:MAX_SUMMARY])
-        return fault, summary if marked else f"as if read-only: {summary}"
+        return fault, summary if marked else f"read-only: {summary}"
 
     def _fault(self, error: BaseException) -> Fault | None:
         return sql_fault(error)
