@@ -67,8 +67,8 @@ class Faults(unittest.TestCase):
 
     def test_mysql(self) -> None:
         for wanted, numbers in (
-            ("connection", (0, 1040, 1045, 1049, 1053, 2002, 2006, 2013, 3024)),
-            ("write", (1021, 1792, 1836)),
+            ("connection", (0, 1040, 1045, 1049, 1053, 1135, 1184, 2002, 2006, 2012, 2013, 3024, 3032)),
+            ("write", (1021, 1036, 1792, 1836)),
             ("own", (1054, 1062, 1064, 1205, 1213, 1290, 3819)),
         ):
             self.check_sql(wanted, *(made("MySQLdb", "OperationalError", number, "text") for number in numbers))
@@ -86,6 +86,9 @@ class Faults(unittest.TestCase):
         unknown_driver = caused(django.db.OperationalError(), made("pyodbc", "OperationalError"))
         self.check(Store(None), "connection", unknown_driver, sqlalchemy.exc.TimeoutError())
         self.check(Store(None), "connection", ExceptionGroup("", [KeyError(), caused(KeyError(), psycopg2.OperationalError())]))
+        for lost in True, False:  # Oracle's driver has one class for most errors, but SQLAlchemy knows their codes
+            error = sqlalchemy.exc.DatabaseError("", (), made("oracledb", "DatabaseError"), connection_invalidated=lost)
+            self.check(Store(None), "connection" if lost else "own", caused(error, error.orig))
         for store in Store(None), Redis(None):
             self.check(store, "own", django.db.IntegrityError(2013), sqlalchemy.exc.NoResultFound(), OperationalError())
             self.check(store, "own", ConnectionRefusedError(), TimeoutError(), made("requests.exceptions", "ConnectionError"))

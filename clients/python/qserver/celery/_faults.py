@@ -16,11 +16,11 @@ _DRIVERS = {"psycopg", "psycopg2", "psycopg_pool", "MySQLdb", "pymysql", "mysql"
 _POSTGRESQL_UNAVAILABLE = "08", "28", "3D000", "53300", "57P0", "25P03", "25P04"  # prefixes of the SQLSTATE
 _POSTGRESQL_REFUSED = "25006", "53100"
 _MYSQL_UNAVAILABLE = {
-    1152, 1158, 1159, 1160, 1161, 1927, 2002, 2003, 2005, 2006, 2013, 2026, 2055, 4031, 9001, 9002,  # no connection
+    1152, 1158, 1159, 1160, 1161, 1184, 1927, 2002, 2003, 2005, 2006, 2012, 2013, 2026, 2055, 4031,  # no connection
     1044, 1045, 1049, 1129, 1130, 1698, 1862, 3118, 4151,  # the login
-    1040, 1203, 1226, 1047, 1053,  # too many connections, starting or stopping
+    1040, 1135, 1203, 1226, 1047, 1053, 3032, 9001, 9002,  # too many connections, starting, stopping, offline, ProxySQL
 }
-_MYSQL_REFUSED = 1021, 1114, 1792, 1836, 1874
+_MYSQL_REFUSED = 1021, 1036, 1114, 1792, 1836, 1874
 _MYSQL_OPTION = 1290  # any option that prevents a statement
 _STATEMENT_TIMEOUTS = "57014", 1969, 3024  # of PostgreSQL, MariaDB and MySQL
 _SQLITE_UNAVAILABLE, _SQLITE_REFUSED = (10, 14), (8, 13)
@@ -74,6 +74,7 @@ def sql_fault(error: BaseException) -> Fault | None:
 
     # Without a code, it has not come from the server. psycopg2 reports some lost connections with its base class.
     lost = (type(error).__module__, type(error).__name__) == ("psycopg2", "DatabaseError")
+    lost = lost or getattr(error, "connection_invalidated", False)  # SQLAlchemy's verdict
     return _fault(False, lost or classes & {"OperationalError", "InterfaceError", "TimeoutError", "DisconnectionError"})
 
 
