@@ -398,6 +398,20 @@ class Checks(Base):
             self.store._probe = partial(_stores._probe_sql, "mysql", cursor, True)
             self.assertEqual(self.store.ask(), wanted, value)
 
+    def test_backend_that_forbids_the_probe(self) -> None:
+        for error, wanted in (
+            (PermissionError(), None),
+            (RuntimeError("An error occurred (403) when calling the HeadObject operation: Forbidden"), None),
+            (RuntimeError("not authorized on celery to execute command { find: … }"), None),
+            (NotImplementedError(), None),
+            (AttributeError("_get_task_meta_for"), None),
+            (RuntimeError("Authentication failed for the password secret"), "ConnectionError: RuntimeError"),
+            (TimeoutError(), "ConnectionError: TimeoutError"),
+        ):
+            with self.subTest(error):
+                backend = type("Other", (BaseBackend,), {"_get_task_meta_for": mock.Mock(side_effect=error)})
+                self.assertEqual(_stores.OtherBackend(backend(self.app)).ask(), wanted)
+
     def test_backend_that_logs_in_through_a_callback(self) -> None:
         from celery.backends.database import DatabaseBackend
         from celery.backends.database.session import SessionManager

@@ -5,6 +5,7 @@ import ctypes
 import math
 import mmap
 import os
+import re
 import sys
 import threading
 import time
@@ -21,6 +22,7 @@ _POLL = 0.1  # seconds between looks at a running probe
 _MAX_REASON = 300  # bytes
 _PROBE_ID = "qserver-probe"
 _BAD_QUERY = {"ProgrammingError", "NotSupportedError"}  # every driver has these classes
+_FORBIDDEN = re.compile(r"permission|denied|forbidden|not authorized|\bauthorization", re.IGNORECASE)  # not a wrong password
 _OPENED_AT = "_qserver_opened_at"  # an attribute of a Django connection
 
 
@@ -250,7 +252,9 @@ class OtherBackend(Store):
                 self._readers[os.getpid()] = type(self.backend)(app=self.backend.app, url=self.backend.url)
             self._readers[os.getpid()]._get_task_meta_for(_PROBE_ID)
         except Exception as error:
-            raise ConnectionError(type(error).__name__) from error  # the message might contain a password
+            cannot_read = isinstance(error, AttributeError | TypeError | NotImplementedError)
+            if not cannot_read and not _FORBIDDEN.search(f"{type(error).__name__}: {error}"):
+                raise ConnectionError(type(error).__name__) from error  # the message might contain a password
 
 
 def store_of_backend(backend: Any) -> Store | None:
