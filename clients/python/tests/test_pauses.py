@@ -466,6 +466,24 @@ class Django(Base):
         self.connection.settings_dict["NAME"] = "dropped"
         self.assertIsNone(self.attempt("a"))
 
+    def test_early_acks_wait_for_a_primary_but_not_for_a_replica(self) -> None:
+        self.app.task(json.dumps, name="early", acks_late=False, shared=False)
+        for at_start, wanted in (None, 5), (ConnectionError, 5), (_stores.ReadOnly, 0):
+            with self.subTest(at_start):
+                self.store = _stores.DefaultDatabase("default")
+                self.store._probe = mock.Mock(side_effect=at_start)
+                self.boot_with(None, self.store)
+                self.watch(0)
+
+                self.clock.now += 3600
+                self.store._probe.side_effect = _stores.ReadOnly
+                self.assertEqual(self.attempt(str(at_start), REFUSED), 5)
+                self.assertEqual(self.pass_over("early", acks_late=False), wanted)
+
+        self.store._probe.side_effect = ConnectionError
+        self.attempt("a")
+        self.assertEqual(self.pass_over("early", acks_late=False), 5, "the replica is down")
+
     def test_stale_connection_excuses_one_task(self) -> None:
         self.connection.cursor()
         self.accepted = set()

@@ -27,7 +27,7 @@ from ._faults import Fault, is_time_limit
 from ._give_backs import DELAYS, GiveBacks
 from ._options import is_configured
 from ._reasons import STORED_FAILURE
-from ._stores import DjangoDatabase, Store, default_database, shared, store_of_backend
+from ._stores import DefaultDatabase, DjangoDatabase, Store, default_database, shared, store_of_backend
 
 STARTED_AT = "qserver_started_at"  # a property of a task, on the monotonic clock
 SPENT = "qserver_spent"  # a property of a task: it has no give-back left
@@ -72,6 +72,7 @@ class Outage:
         self._locks: dict[int, threading.Lock] = {}  # by process, because a child may inherit one that is held
         self._backends: dict[tuple[type, str | None], Store | None] = {}  # each thread has its own instance
         self._stores: list[Store] = []
+        self._acks_early = any(not task.acks_late for task in app.tasks.values())
 
         if app.conf.broker_transport_options.get("wait_for_stores", True):
             self._find_stores(app)
@@ -199,6 +200,11 @@ class Outage:
         self._progress.stopped = True
 
     def _watch(self, send_hint: Callable[[str | None], None]) -> None:
+        # A database that is read-only from the start is a replica. A mistaken write must not hold up the tasks that ack early.
+        for store in self._stores:
+            if self._acks_early and isinstance(store, DefaultDatabase) and store.ask() and store.status.read_only:
+                store.status.since = -math.inf
+
         logged = hint = None
         hinted_at = logged_at = -math.inf
         while not self._progress.stopped:
