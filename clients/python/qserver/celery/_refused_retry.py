@@ -16,13 +16,8 @@ _RETRIES = re.compile(r"RetryRefused: .*\nRetries: (\d+)\n")
 
 class RefusedRetry(NamedTuple):
     task_id: str | None
-    retries: int
     delay: float | None
-    refusal: str
-    task_error: str
-
-    def reason(self) -> str:
-        return f"RetryRefused: {self.refusal}\nRetries: {self.retries}\n{self.task_error}"
+    reason: str
 
 
 def note_refusal(
@@ -32,7 +27,8 @@ def note_refusal(
     if retries := headers.get("retries"):
         refusal = str(error).replace("\n", " ")
         cause = describe(task_error) if task_error else ""
-        setattr(error, _ATTRIBUTE, RefusedRetry(headers.get("id"), retries, delay, refusal, cause))
+        reason = f"RetryRefused: {refusal}\nRetries: {retries}\n{cause}"
+        setattr(error, _ATTRIBUTE, RefusedRetry(headers.get("id"), delay, reason))
 
 
 def refused_retry(error: Exception, task_id: str) -> RefusedRetry | None:
