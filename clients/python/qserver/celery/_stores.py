@@ -33,6 +33,9 @@ class ReadOnly(Exception):
 class Status(ctypes.Structure):
     """What a worker and its child processes know about a store. Times are on the monotonic clock."""
 
+    since: float
+    needed_at: float
+    for_writes: bool
     _fields_ = (
         ("asked_at", ctypes.c_double),  # when the last probe ended
         ("accepted_at", ctypes.c_double),  # when the last probe that passed, or result that was stored, began
