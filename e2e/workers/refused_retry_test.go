@@ -31,7 +31,7 @@ var refusals = []refusal{
 	{"full disk", "disk full", (*trial).serveOnFullDisk},
 }
 
-// putInGroup enqueues a body of retriedJobBody in the group that it names. In Celery, a retry into another group would be a copy.
+// putInGroup enqueues a body of retriedJobBody in the group that it names.
 func (c *trial) putInGroup(body string) {
 	c.api("POST", "queues/jobs/messages", map[string]string{"body": body, "group": "g"}, nil)
 }

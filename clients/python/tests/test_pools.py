@@ -74,6 +74,14 @@ class Pool:
         self.assertEqual(self.client.batch_info(batch).pending, 1)
 
     @only("threads", reason="the pool makes no difference")
+    def test_retry_that_names_a_group_is_no_new_message(self):
+        self.send(tasks.postponed, qserver_key="k", headers={"routed": True})
+        self.start()
+        self.wait_counts(delayed=1)
+        [retry] = self.api("messages?state=delayed")["messages"]
+        self.assertEqual((retry.get("key"), retry.get("group", "")), ("k", ""))
+
+    @only("threads", reason="the pool makes no difference")
     def test_retry_into_another_queue_is_a_new_message(self):
         other = self.queue + "-other"
         self.start("-f", self.dir / "output")

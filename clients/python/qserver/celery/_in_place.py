@@ -110,7 +110,7 @@ def send_saved_retry(request: Any, client: Client, seconds: float) -> bool:
     return True
 
 
-def withhold(client: Client, queue: str, group: str | None, message: dict[str, Any], send: Send) -> bool:
+def withhold(client: Client, queue: str, message: dict[str, Any], send: Send) -> bool:
     """Takes over a message if it is the retry of a running task that was not acked, and reports whether it is."""
     run = _current.get()
     if not run or not run.retrying or not carries_id(run.task, message) or not (lease := lease_of(run.request)):
@@ -120,10 +120,10 @@ def withhold(client: Client, queue: str, group: str | None, message: dict[str, A
         _report_lost_place(lease, "it was acked early")
         return False
 
-    if (lease.server, lease.queue, (run.request.headers or {}).get("qserver_group")) == (server_of(client.url), queue, group):
+    if (lease.server, lease.queue) == (server_of(client.url), queue):
         after_bulk(partial(_add, run, lease, client, send))
     else:
-        _report_lost_place(lease, "it names another queue or group")
+        _report_lost_place(lease, "it names another queue")
         send(partial(_drop_if_lost, run, lease, client))
     return True
 

@@ -195,7 +195,7 @@ class SQLAlchemy(Store):
 
 
 class DjangoDatabase(Store):
-    """A database of Django's, as the result backend. The probe keeps the settings of the worker's start."""
+    """A database of Django's, as the result backend. The probe keeps the settings of the worker's start, but the login may be renewed."""
 
     always_written = True
 
@@ -213,7 +213,17 @@ class DjangoDatabase(Store):
         return sys.modules["django.db"].connections[self.alias]
 
     def _probe(self) -> None:
-        with closing(self._class(dict(self._settings), self.alias)) as connection:
+        try:
+            self._probe_with({})
+        except Exception:
+            current = self._connection.settings_dict
+            changed = {key for key in ("HOST", "PORT", "NAME", "USER", "PASSWORD") if current[key] != self._settings[key]}
+            if not changed or changed - {"USER", "PASSWORD"}:
+                raise
+            self._probe_with({key: current[key] for key in changed})
+
+    def _probe_with(self, login: dict[str, str]) -> None:
+        with closing(self._class(self._settings | login, self.alias)) as connection:
             _probe_sql(connection.vendor, connection.cursor(), self.always_written)
 
     def opened_at(self) -> float:

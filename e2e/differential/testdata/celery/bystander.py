@@ -46,8 +46,10 @@ def bad() -> None:
         case "placeholder":
             use_database("tenant")
             run("SELECT 1 / 0")
-        case "last connection" | "renewed login":
+        case "last connection":
             run("SELECT 1 / 0")
+        case "renewed login":
+            run("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(60)")  # the error of a statement timeout
         case "disabled login":
             connection.close()
             connection.settings_dict["USER"] = "disabled"
