@@ -32,6 +32,7 @@ func (l *leasedLoad) work(ctx context.Context, at int) {
 	var clients []*memcache.Client
 	for _, address := range l.addresses {
 		c := memcache.New(address)
+		c.Timeout = harness.Timeout // a get that times out leaves its job reserved for the whole lease
 		defer c.Close()
 		clients = append(clients, c)
 	}

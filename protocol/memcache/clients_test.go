@@ -21,6 +21,7 @@ import (
 func TestGomemcache(t *testing.T) {
 	s := start(t, tcp, nil)
 	c := gomemcache.New(s.ln.Addr().String())
+	c.Timeout = time.Minute
 	defer c.Close()
 	if err := c.Set(&gomemcache.Item{Key: "q", Value: []byte("x"), Flags: 7}); err != nil {
 		t.Fatal(err)
@@ -59,6 +60,7 @@ func TestGomemcachePool(t *testing.T) {
 		s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
 		addr := s.ln.Addr().String()
 		one := gomemcache.New(addr)
+		one.Timeout = time.Minute
 		t.Cleanup(func() { one.Close() })
 		for i := range messages {
 			if err := one.Set(&gomemcache.Item{Key: "q", Value: []byte(strconv.Itoa(i))}); err != nil {
@@ -73,6 +75,7 @@ func TestGomemcachePool(t *testing.T) {
 				c := one
 				if !shared {
 					c = gomemcache.New(addr)
+					c.Timeout = time.Minute
 					defer c.Close()
 				}
 				for s.queue("q").Items > 0 {
