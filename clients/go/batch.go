@@ -97,7 +97,11 @@ func (c *Client) CloseBatch(ctx context.Context, reference string) error {
 
 // AbortBatch says that the producer has failed. The members still run, and the callback then reports no success. The
 // error is [ErrNoBatch] if the batch has finished.
+//
+// The call goes on for up to 5 seconds once ctx has ended, because that is a common reason to abort.
 func (c *Client) AbortBatch(ctx context.Context, reference string) error {
+	ctx, cancel := outlast(ctx, gracePeriod)
+	defer cancel()
 	return c.endBatch(ctx, reference, "abort")
 }
 
@@ -106,7 +110,11 @@ func (c *Client) AbortBatch(ctx context.Context, reference string) error {
 //
 // The error is [ErrNoBatch] if the batch has finished. It is [ErrPermission] if the user may not clear some of the
 // members' queues, which it names. The batch is then canceled in the other queues.
+//
+// The call outlasts ctx as [Client.AbortBatch] does.
 func (c *Client) CancelBatch(ctx context.Context, reference string) error {
+	ctx, cancel := outlast(ctx, gracePeriod)
+	defer cancel()
 	return c.endBatch(ctx, reference, "cancel")
 }
 

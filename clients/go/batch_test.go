@@ -1,10 +1,14 @@
 package qserver
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"qserver/cmd/qserver/servertest"
@@ -143,4 +147,75 @@ func TestInvalidBatch(t *testing.T) {
 
 	_, err := c.Enqueue(ctx, Message{Queue: "q", Key: "k", Batch: "q:name"})
 	wantError(t, err, ErrInvalid)
+}
+
+func TestBatchIsAbortedAfterItsContextHasEnded(t *testing.T) {
+	c := connect(t, servertest.Start(t).Addr()+patient)
+	for _, abort := range []func(context.Context, string) error{c.AbortBatch, c.CancelBatch} {
+		ctx, cancel := context.WithCancel(t.Context())
+		ref := must(c.OpenBatch(ctx, Batch{Queue: "reports"}))
+		cancel()
+
+		wantError(t, c.CloseBatch(ctx, ref), context.Canceled)
+		wantError(t, abort(ctx, ref), nil)
+		if got := take(t, c, "reports").BatchResult; got.Batch != ref || got.State != "aborted" {
+			t.Errorf("got the result %+v, want %s aborted", got, ref)
+		}
+	}
+}
+
+func TestAbortOutlastsItsContextOnlyBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		start := time.Now()
+		wantError(t, connect(t, "%2Fno-socket"+patient).AbortBatch(ctx, "q:name"), context.Canceled)
+		if took := time.Since(start); took != gracePeriod {
+			t.Errorf("the call took %v, want %v", took, gracePeriod)
+		}
+	})
+}
+
+// TestRetriedJobContinuesItsBatch follows "Open a batch in a job" of docs/batches.md.
+func TestRetriedJobContinuesItsBatch(t *testing.T) {
+	c, ctx := connect(t, servertest.Start(t).Addr()+patient), t.Context()
+	crash := errors.New("crash")
+	open := func(job *Job, crashAtRow int) error {
+		name := fmt.Sprint("import", job.ID)
+		_, err := c.OpenBatch(ctx, Batch{Queue: "reports", Name: name, Idle: 24 * time.Hour})
+		if err != nil && !errors.Is(err, ErrBatchExists) {
+			return err
+		}
+		for i := range 3 {
+			if i == crashAtRow {
+				return crash
+			}
+			if _, err := c.Add(ctx, Message{Queue: "rows", Key: fmt.Sprint(name, "-", i), Batch: "reports:" + name}); err != nil {
+				return err
+			}
+		}
+		return c.CloseBatch(ctx, "reports:"+name)
+	}
+
+	put(t, c, Message{Queue: "imports"})
+	for _, crashAtRow := range []int{0, 1, 2} {
+		job := take(t, c, "imports")
+		wantError(t, open(job, crashAtRow), crash)
+		wantError(t, c.Fail(ctx, job, "crash", QueueBackoff), nil)
+	}
+	wantError(t, c.Ack(ctx, take(t, c, "rows")), nil) // this member is enqueued again, and the other is not
+
+	job := take(t, c, "imports")
+	for range 2 { // as if the first ack were lost
+		wantError(t, open(job, -1), nil)
+	}
+	for range 3 {
+		wantError(t, c.Ack(ctx, take(t, c, "rows")), nil)
+	}
+
+	wantStatus(t, take(t, c, "reports").BatchResult,
+		BatchStatus{Batch: fmt.Sprint("reports:import", job.ID), State: "closed", Total: 4, Done: 4, Succeeded: true})
+	wantCounts(t, c, "reports", Counts{Reserved: 1})
+	wantCounts(t, c, "rows", Counts{})
 }
