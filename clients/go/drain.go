@@ -16,8 +16,8 @@ const drainDelay = 24 * time.Hour
 // It uses only Client, Queues and Handler, and refuses any server that qservertest has not started.
 //
 // A job that fails, or returns [RetryLater], stays delayed until the server's MakeDue. [ErrPermanent] makes a dead
-// letter. Every error of the handler but RetryLater ends the drain, and is returned. So does a job beyond the server's
-// DrainLimit, which stays ready.
+// letter. Every error of the handler but RetryLater ends the drain, and is returned. So does a job of an unknown kind,
+// which fails at once, and one beyond the server's DrainLimit, which stays ready.
 func (w Worker) Drain(ctx context.Context) (jobs int, err error) {
 	if err := w.withDefaults().check(); err != nil {
 		return 0, err
@@ -60,12 +60,13 @@ func (w Worker) reserveForDrain(ctx context.Context, server *testlink.Server) (*
 func (w Worker) runForDrain(ctx context.Context, job *Job) error {
 	failure := <-w.Handler.start(ctx, new(*job))
 	reason := truncateReason(fmt.Sprint(failure))
+	_, unknownKind := find[unknownKindError](failure)
 
 	var err error
 	switch ctx := context.WithoutCancel(ctx); {
 	case failure == nil:
 		err = w.Client.Ack(ctx, job)
-	case requestedDelay(failure) > 0:
+	case RetryDelay(failure) > 0 && !unknownKind:
 		failure = nil
 		err = w.Client.Requeue(ctx, job, drainDelay)
 	case wraps(failure, ErrCannotWork):

@@ -2,15 +2,19 @@ package qserver
 
 import (
 	"context"
-	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"regexp"
+	"time"
 )
 
 // Kind is one kind of job, whose parameters have the type T and are sent as JSON. Declare each kind once:
 //
 //	var SendMail = qserver.Kind[Mail]{Name: "send_mail", Queue: "mail"}
+//
+// The rules of encoding/json apply, so only exported fields are sent. But a string must be valid UTF-8, an array must
+// have its exact length, and an integer in an any arrives as a [encoding/json.Number] if its magnitude reaches 2^53.
 type Kind[T any] struct {
 	Name  string // 1 to 100 ASCII letters, digits and _.:-
 	Queue string // where Message sends its jobs; a Route takes them from any of the worker's queues
@@ -37,7 +41,7 @@ func (k Kind[T]) Message(params T) Message {
 	}
 
 	// The pointer lets encoding/json find a MarshalJSON that has a pointer receiver, as it does for UnmarshalJSON.
-	body, err := json.Marshal(&kindBody[T]{k.Name, params})
+	body, err := jsonv2.Marshal(&kindBody[T]{k.Name, params}, exactJSON)
 	if err != nil {
 		return Message{Queue: k.Queue, err: invalid("cannot encode the params of %s: %v", k.Name, err)}
 	}
@@ -65,29 +69,17 @@ func (k Kind[T]) Route(handle func(ctx context.Context, job *Job, params T) erro
 
 	return Route{k.Name, func(ctx context.Context, job *Job) error {
 		var body kindBody[T]
-		if err := json.Unmarshal(job.Body, &body); err != nil {
+		if err := jsonv2.Unmarshal(job.Body, &body, exactJSON); err != nil {
 			return fmt.Errorf("cannot decode a job of the kind %s: %s", k.Name, describeWithoutValues(err))
 		}
 		return handle(ctx, job, body.Params)
 	}}
 }
 
-// describeWithoutValues describes an error of json.Unmarshal, whose own text may quote the body, which may be private.
-func describeWithoutValues(err error) string {
-	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
-		return fmt.Sprintf("invalid JSON at byte %d", syntax.Offset)
-	}
-	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		// Its Field would include the keys of maps.
-		return fmt.Sprintf("the value at byte %d does not fit the type %v", mismatch.Offset, mismatch.Type)
-	}
-	return fmt.Sprintf("a value was rejected with an error of the type %T", err)
-}
-
 // Router returns a handler that runs each job by its kind. It panics if two routes have the same kind.
 //
-// A job that it cannot decode, or for whose kind it has no route, fails like any other, because a newer worker may get
-// the retry.
+// A job for whose kind it has no route waits for a newer worker, as after [RetryLater], until it is an hour old. It then
+// fails like any other job, as does one that cannot be decoded.
 func Router(routes ...Route) Handler {
 	handlers := map[string]Handler{}
 	for _, route := range routes {
@@ -106,8 +98,24 @@ func Router(routes ...Route) Handler {
 		kind := match[1]
 		handler, known := handlers[string(kind)]
 		if !known {
-			return fmt.Errorf("this worker has no handler for the kind %s", kind)
+			return unknownKindError{string(kind), time.Since(job.EnqueuedAt)}
 		}
 		return handler(ctx, job)
 	}
+}
+
+// unknownKindError is the result of a job that has no route.
+type unknownKindError struct {
+	kind string
+	age  time.Duration // of the job
+}
+
+func (e unknownKindError) Error() string { return "this worker has no handler for the kind " + e.kind }
+
+// Unwrap returns a [RetryLater] while a deploy may still bring the job's handler. The delay grows with the job's age.
+func (e unknownKindError) Unwrap() error {
+	if e.age >= time.Hour {
+		return nil
+	}
+	return RetryLater(min(max(e.age/10, 2*time.Second), 30*time.Second))
 }

@@ -3,10 +3,14 @@ package qserver
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"math/big"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"qserver/cmd/qserver/servertest"
 )
 
 type shipParams struct {
@@ -91,4 +95,65 @@ func TestWrongRoutesPanic(t *testing.T) {
 			build()
 		})
 	}
+}
+
+// workOn runs a worker until it has started count jobs, and returns its log.
+func workOn(t *testing.T, w Worker, count int) string {
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var log strings.Builder
+	handler := w.Handler
+	w.Queues, w.Lease, w.Backoff, w.Logger = []string{"kinds"}, time.Hour, QueueBackoff, slog.New(slog.NewTextHandler(&log, nil))
+	w.Handler = func(ctx context.Context, job *Job) error {
+		if count--; count == 0 {
+			stop()
+		}
+		return handler(ctx, job)
+	}
+	wantError(t, w.Run(ctx), nil)
+	return log.String()
+}
+
+func TestUnknownKindWaitsForANewerWorker(t *testing.T) {
+	c := connect(t, servertest.Start(t).Addr()+patient)
+	inOrder := func(kind, group string) Message {
+		msg := Kind[int]{Name: kind, Queue: "kinds"}.Message(1)
+		msg.Group, msg.GroupLimit = group, Ordered
+		return msg
+	}
+	first := put(t, c, inOrder("newer", "ann"))
+	put(t, c, inOrder("older", "ann"))
+
+	old := Worker{Client: c, Handler: Router()}
+	log := workOn(t, old, 1)
+	if !strings.Contains(log, `WARN msg="no handler for this kind`) || !strings.Contains(log, "kind=newer") || strings.Contains(log, "job failed") {
+		t.Errorf("got the log %q, want a warning that names the kind, and no failure", log)
+	}
+	if job := take(t, c, "kinds"); job.ID != first || job.Attempt != 1 || job.PreviousError != "" {
+		t.Errorf("got %v with the error %q, want the first attempt of job %d", job, job.PreviousError, first)
+	}
+
+	put(t, c, inOrder("newest", "bob"))
+	put(t, c, inOrder("newer", "cy"))
+	put(t, c, inOrder("newer", "di"))
+	if log := workOn(t, old, 3); strings.Count(log, "WARN") != 2 {
+		t.Errorf("got the log %q, want one warning for each kind", log)
+	}
+}
+
+func TestUnknownKindWaitsForAnHour(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for age, want := range map[time.Duration]time.Duration{
+			-time.Hour:              2 * time.Second, // the server's clock is ahead
+			time.Second:             2 * time.Second,
+			time.Minute:             6 * time.Second,
+			time.Hour - time.Second: 30 * time.Second,
+			time.Hour:               0,
+		} {
+			err := Router()(t.Context(), &Job{Body: shipKind.Message(shipParams{}).Body, EnqueuedAt: time.Now().Add(-age)})
+			if got := RetryDelay(err); got != want || err == nil {
+				t.Errorf("at the age of %v: got %v with the delay %v, want an error with %v", age, err, got, want)
+			}
+		}
+	})
 }

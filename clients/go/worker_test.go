@@ -90,7 +90,7 @@ func TestStartLineNamesThePrefix(t *testing.T) {
 	}
 }
 
-func TestRequestedDelay(t *testing.T) {
+func TestRetryDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		later := RetryLater(time.Hour)
 		slow := Handler(func(ctx context.Context, _ *Job) error { <-ctx.Done(); return later })
@@ -106,7 +106,7 @@ func TestRequestedDelay(t *testing.T) {
 			{"negative", RetryLater(-time.Second), 0},
 			{"nil pointer", (*fs.PathError)(nil), 0},
 		} {
-			if got := requestedDelay(tt.failure); got != tt.want {
+			if got := RetryDelay(tt.failure); got != tt.want {
 				t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
 			}
 		}

@@ -60,6 +60,13 @@ func TestKindsCrossLanguages(t *testing.T) {
 				}
 				return nil
 			})
+			if example.name == "go" { // its router lets the job of the unknown kind wait
+				harness.Eventually(t, "the worker warns", func() bool { return strings.Contains(worker.Output(), "kind=newer") })
+				if dead := s.State(t, "mail").Dead; dead != 0 {
+					t.Errorf("got %d dead letters, want none", dead)
+				}
+				return
+			}
 			s.WaitDead(t, "mail", 1)
 			if got := s.MustRun(t, "dead", "mail", "-class", "newer"); !strings.Contains(got, "newer") {
 				t.Errorf("the dead letters are\n%s\nwant the job of the unknown kind", got)

@@ -106,6 +106,12 @@ func TestOutcomes(t *testing.T) {
 	wantBodies(t, s.Bodies(t, "q", Dead), "a")
 }
 
+func TestUnknownKindFailsTheDrain(t *testing.T) {
+	s := start(t)
+	s.put(t, qserver.Kind[int]{Name: "newer", Queue: "q"}.Message(1))
+	s.wantDrain(t, "q", qserver.Router(), 1, "^this worker has no handler for the kind newer$")
+}
+
 func TestDrainLimit(t *testing.T) {
 	s := start(t)
 	s.DrainLimit = 3
