@@ -14,7 +14,7 @@ import (
 )
 
 // Batch describes a batch to open. The server enqueues its callback once the batch is no longer open and all its
-// members have ended. Only Queue is required.
+// members have ended. Only Queue is required. See also [Kind.Callback].
 type Batch struct {
 	Queue    string // Queue, Body, Priority and Trace are the callback's, as in a [Message]
 	Body     []byte // up to 64 KiB
@@ -23,6 +23,8 @@ type Batch struct {
 
 	Name string        // up to 128 bytes without spaces, colons, slashes or commas; the default is random
 	Idle time.Duration // the server aborts the open batch if no job joins for this long; the default is an hour
+
+	err error // why Kind.Callback could not make the callback
 }
 
 // BatchStatus is the progress of a batch, or its final result.
@@ -67,6 +69,9 @@ func (c *Client) OpenBatch(ctx context.Context, batch Batch) (string, error) {
 
 // openRequest formats the command that opens a batch. Its dedup ID keeps a resend from finding its own name taken.
 func (c *Client) openRequest(batch Batch) (request, error) {
+	if batch.err != nil {
+		return request{}, batch.err
+	}
 	if err := checkBatchName(batch.Name); err != nil {
 		return request{}, err
 	}

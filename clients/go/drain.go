@@ -13,7 +13,7 @@ import (
 const drainDelay = 24 * time.Hour
 
 // Drain runs jobs one at a time until none is ready, including new ones and batch callbacks, and returns their number.
-// It uses only Client, Queues and Handler, and refuses any server that qservertest has not started.
+// It uses only Client, Queues and Handler, applies no timeout, and refuses any server that qservertest has not started.
 //
 // A job that fails, or returns [RetryLater], stays delayed until the server's MakeDue. [ErrPermanent] makes a dead
 // letter. Every error of the handler but RetryLater ends the drain, and is returned. So does a job of an unknown kind,
@@ -58,7 +58,8 @@ func (w Worker) reserveForDrain(ctx context.Context, server *testlink.Server) (*
 
 // runForDrain runs a job, and reports its outcome as Run would, except for the length of delays.
 func (w Worker) runForDrain(ctx context.Context, job *Job) error {
-	failure := <-w.Handler.start(ctx, new(*job))
+	var run attempt
+	failure := run.outcome(<-w.Handler.start(context.WithValue(ctx, attemptKey{}, &run), new(*job)))
 	reason := truncateReason(fmt.Sprint(failure))
 	_, unknownKind := find[unknownKindError](failure)
 

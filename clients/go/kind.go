@@ -1,11 +1,12 @@
 package qserver
 
 import (
+	"bytes"
 	"context"
 	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
-	"regexp"
+	"strings"
 	"time"
 )
 
@@ -18,14 +19,27 @@ import (
 type Kind[T any] struct {
 	Name  string // 1 to 100 ASCII letters, digits and _.:-
 	Queue string // where Message sends its jobs; a Route takes them from any of the worker's queues
+
+	// Options, if set, derives each job's options from its parameters. It is a pointer so that kinds are comparable:
+	//
+	//	Options: new(func(mail Mail) qserver.JobOptions { return qserver.JobOptions{Group: mail.To} })
+	Options *func(params T) JobOptions
+
+	// Timeout, if set, replaces the [Worker]'s.
+	Timeout time.Duration
+
+	// MaxAttempts, if set, is the attempt whose failure makes a job a dead letter. The queue's max_deliveries applies
+	// too, and alone limits a job that crashes its worker.
+	MaxAttempts int
 }
 
-var (
-	kindName = regexp.MustCompile(`^[\w.:-]{1,100}$`)
-
-	// kindStart is the rule by which the server, too, finds a body's kind.
-	kindStart = regexp.MustCompile(`^\s*\{\s*"kind"\s*:\s*"([\w.:-]{1,100})"\s*,\s*"params"\s*:`)
-)
+// JobOptions are the fields of a [Message] that a [Kind] can derive.
+type JobOptions struct {
+	Group      string
+	GroupLimit GroupLimit
+	Key        string // the message gets KIND:KEY, so that kinds in one queue cannot replace each other's jobs
+	Unique     bool
+}
 
 // kindBody is the body of a job that has a kind. The order of its fields matters.
 type kindBody[T any] struct {
@@ -33,10 +47,10 @@ type kindBody[T any] struct {
 	Params T      `json:"params"`
 }
 
-// Message returns a job of this kind, whose other fields you may then set. If the kind's name is invalid, or params
+// Message returns a job of this kind, whose fields you may then set or override. If the kind is invalid, or params
 // cannot be encoded, enqueueing the job returns [ErrInvalid].
 func (k Kind[T]) Message(params T) Message {
-	if err := k.checkName(); err != nil {
+	if err := k.check(); err != nil {
 		return Message{Queue: k.Queue, err: err}
 	}
 
@@ -45,14 +59,78 @@ func (k Kind[T]) Message(params T) Message {
 	if err != nil {
 		return Message{Queue: k.Queue, err: invalid("cannot encode the params of %s: %v", k.Name, err)}
 	}
-	return Message{Queue: k.Queue, Body: body}
+
+	options := k.options(params)
+	return Message{
+		Queue: k.Queue, Body: body,
+		Group: options.Group, GroupLimit: options.GroupLimit, Key: options.Key, Unique: options.Unique,
+	}
 }
 
-func (k Kind[T]) checkName() error {
-	if !kindName.MatchString(k.Name) {
-		return invalid("kind %q: expected 1 to 100 letters, digits and _.:-", k.Name)
+// Key returns the key that the kind derives from params, for [Client.Cancel]. It is empty if there is none.
+func (k Kind[T]) Key(params T) string { return k.options(params).Key }
+
+// Callback returns a batch to open, whose callback is a job of this kind. You may then set its other fields. A callback
+// cannot have a group or key, so [Client.OpenBatch] returns [ErrInvalid] if the kind derives one.
+func (k Kind[T]) Callback(params T) Batch {
+	msg := k.Message(params)
+	if msg.Group != "" || msg.Key != "" {
+		msg.err = invalid("the kind %s derives a group or key, which a batch's callback cannot have", k.Name)
+	}
+	return Batch{Queue: msg.Queue, Body: msg.Body, err: msg.err}
+}
+
+func (k Kind[T]) options(params T) JobOptions {
+	if k.Options == nil {
+		return JobOptions{}
+	}
+
+	options := (*k.Options)(params)
+	if options.Key != "" {
+		options.Key = k.Name + ":" + options.Key
+	}
+	return options
+}
+
+func (k Kind[T]) check() error {
+	if !isKindName(k.Name) {
+		return invalid("kind %q: expected 1 to %d letters, digits and _.:-", k.Name, maxKindName)
+	}
+	if k.Timeout < 0 || k.MaxAttempts < 0 {
+		return invalid("kind %s: negative Timeout or MaxAttempts", k.Name)
 	}
 	return nil
+}
+
+const (
+	maxKindName    = 100
+	kindCharacters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.:-"
+)
+
+func isKindName(name string) bool {
+	return name != "" && len(name) <= maxKindName && strings.Trim(name, kindCharacters) == ""
+}
+
+// kindOf returns NAME if body starts with {"kind":"NAME","params":, and otherwise "". The server has the same rule.
+func kindOf(body []byte) string {
+	skip := func(tokens ...string) (found bool) {
+		for _, token := range tokens {
+			if body, found = bytes.CutPrefix(bytes.TrimLeft(body, " \t\n\f\r"), []byte(token)); !found {
+				break
+			}
+		}
+		return found
+	}
+	if !skip(`{`, `"kind"`, `:`, `"`) {
+		return ""
+	}
+
+	quoted, _, _ := bytes.Cut(body[:min(len(body), maxKindName+1)], []byte(`"`))
+	name := string(quoted)
+	if !isKindName(name) || !skip(name+`"`, `,`, `"params"`, `:`) {
+		return ""
+	}
+	return name
 }
 
 // Route pairs a kind with its handler, for [Router].
@@ -61,13 +139,22 @@ type Route struct {
 	handler Handler
 }
 
-// Route returns the route that passes jobs of this kind to handle. It panics if the kind's name is invalid.
+// Route returns the route that passes jobs of this kind to handle. It panics if the kind is invalid.
 func (k Kind[T]) Route(handle func(ctx context.Context, job *Job, params T) error) Route {
-	if err := k.checkName(); err != nil {
+	if err := k.check(); err != nil {
 		panic(err)
 	}
 
 	return Route{k.Name, func(ctx context.Context, job *Job) error {
+		isLast := k.MaxAttempts > 0 && job.Attempt >= k.MaxAttempts
+		if run, ok := ctx.Value(attemptKey{}).(*attempt); ok {
+			run.last.Store(isLast)
+			if k.Timeout > 0 && run.limit != nil {
+				run.limit.set(k.Timeout)
+			}
+		}
+		job.LastAttempt = job.LastAttempt || isLast
+
 		var body kindBody[T]
 		if err := jsonv2.Unmarshal(job.Body, &body, exactJSON); err != nil {
 			return fmt.Errorf("cannot decode a job of the kind %s: %s", k.Name, describeWithoutValues(err))
@@ -80,6 +167,8 @@ func (k Kind[T]) Route(handle func(ctx context.Context, job *Job, params T) erro
 //
 // A job for whose kind it has no route waits for a newer worker, as after [RetryLater], until it is an hour old. It then
 // fails like any other job, as does one that cannot be decoded.
+//
+// A wrapper must pass on its context, or one derived from it, so that the worker learns of the kind's limits.
 func Router(routes ...Route) Handler {
 	handlers := map[string]Handler{}
 	for _, route := range routes {
@@ -90,15 +179,14 @@ func Router(routes ...Route) Handler {
 	}
 
 	return func(ctx context.Context, job *Job) error {
-		match := kindStart.FindSubmatch(job.Body)
-		if match == nil {
+		job.Kind = kindOf(job.Body) // a wrapper may have changed the body
+		if job.Kind == "" {
 			return errors.New(`the job has no kind: its body must have the form {"kind":"NAME","params":…}`)
 		}
 
-		kind := match[1]
-		handler, known := handlers[string(kind)]
+		handler, known := handlers[job.Kind]
 		if !known {
-			return unknownKindError{string(kind), time.Since(job.EnqueuedAt)}
+			return unknownKindError{job.Kind, time.Since(job.EnqueuedAt)}
 		}
 		return handler(ctx, job)
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"time"
 )
 
 // httpClient has its own transport, because tests often replace the default one.
@@ -25,6 +26,9 @@ type message struct {
 	ID   uint64
 	Size int
 	Body []byte `json:"body_base64"`
+
+	Group, Key string
+	Due        time.Time
 }
 
 type batch struct {

@@ -16,6 +16,7 @@ import (
 	"regexp"
 	"slices"
 	"testing"
+	"time"
 
 	qserver "qserver/clients/go"
 	"qserver/clients/go/internal/testlink"
@@ -60,7 +61,7 @@ func Start(t testing.TB) *Server {
 	return s
 }
 
-// State selects jobs in [Server.Bodies].
+// State selects jobs in [Server.Jobs] and [Server.Bodies].
 type State string
 
 // A waiting job is Ready or Delayed.
@@ -70,8 +71,24 @@ const (
 	Dead    State = "dead"
 )
 
-// Bodies returns the bodies of a queue's jobs, oldest first, without taking them. The default is the waiting jobs.
+// Job is a job that the server holds.
+type Job struct {
+	Body, Group, Key string
+	Due              time.Time // zero unless the job is delayed
+}
+
+// Bodies returns the bodies of [Server.Jobs].
 func (s *Server) Bodies(t testing.TB, queue string, states ...State) []string {
+	t.Helper()
+	var bodies []string
+	for _, job := range s.Jobs(t, queue, states...) {
+		bodies = append(bodies, job.Body)
+	}
+	return bodies
+}
+
+// Jobs returns a queue's jobs, oldest first, without taking them. The default is the waiting jobs.
+func (s *Server) Jobs(t testing.TB, queue string, states ...State) []Job {
 	t.Helper()
 	ctx := context.Background() // the test's own has ended when its cleanups run
 	check(t, s.awaitCallbacks(ctx))
@@ -79,7 +96,7 @@ func (s *Server) Bodies(t testing.TB, queue string, states ...State) []string {
 		states = []State{Delayed, Ready} // a job that becomes due between the two lists is in both
 	}
 
-	bodies := map[uint64]string{}
+	jobs := map[uint64]Job{}
 	for _, state := range states {
 		listed, err := s.list(ctx, fmt.Sprintf("/api/v1/queue/messages?%s&state=%s", nameParameter(queue), state))
 		check(t, err)
@@ -91,14 +108,14 @@ func (s *Server) Bodies(t testing.TB, queue string, states ...State) []string {
 				check(t, err)
 			}
 			if len(message.Body) == message.Size { // or else the job has just left
-				bodies[message.ID] = string(message.Body)
+				jobs[message.ID] = Job{string(message.Body), message.Group, message.Key, message.Due}
 			}
 		}
 	}
 
-	var sorted []string
-	for _, id := range slices.Sorted(maps.Keys(bodies)) {
-		sorted = append(sorted, bodies[id])
+	var sorted []Job
+	for _, id := range slices.Sorted(maps.Keys(jobs)) {
+		sorted = append(sorted, jobs[id])
 	}
 	return sorted
 }

@@ -86,6 +86,31 @@ func TestBodies(t *testing.T) {
 	wantBodies(t, s.Bodies(t, queue, Ready), all...)
 }
 
+func TestJobs(t *testing.T) {
+	s, due := start(t), time.Now().Add(time.Hour)
+	s.put(t, qserver.Message{Queue: "q", Body: []byte("a"), Group: "ann/é", Key: "ship:7"}, qserver.Message{Queue: "q", At: due})
+
+	jobs := s.Jobs(t, "q")
+	if len(jobs) != 2 || jobs[0] != (Job{Body: "a", Group: "ann/é", Key: "ship:7"}) || jobs[1].Due.Sub(due).Abs() > time.Minute {
+		t.Errorf("got %+v, want a job with its group and key, and one that is due at %v", jobs, due)
+	}
+
+	s.wantDue(t, "q", 1)
+	if got := s.Jobs(t, "q")[1]; got != (Job{}) {
+		t.Errorf("got %+v, want no due time for a ready job", got)
+	}
+}
+
+func TestDrainAppliesMaxAttempts(t *testing.T) {
+	s, kind := start(t), qserver.Kind[int]{Name: "k", Queue: "q", MaxAttempts: 2}
+	router := qserver.Router(kind.Route(func(context.Context, *qserver.Job, int) error { return errors.New("bug") }))
+	s.put(t, kind.Message(1))
+	s.wantDrain(t, "q", router, 1, "^bug$")
+	s.wantDue(t, "q", 1)
+	s.wantDrain(t, "q", router, 1, "^bug$")
+	wantBodies(t, s.Bodies(t, "q", Dead), `{"kind":"k","params":1}`)
+}
+
 func TestOutcomes(t *testing.T) {
 	s := start(t)
 	s.put(t, qserver.Message{Queue: "q", Body: []byte("a")}, qserver.Message{Queue: "q", Body: []byte("b")})
