@@ -1,4 +1,5 @@
-// Command kinds is the Go worker of BenchmarkTargetKinds, which describes its input and output.
+// Command kinds is the Go worker of BenchmarkTargetKinds, which describes its input and output. With the argument "options",
+// it is that of BenchmarkTargetGoKindOptions.
 package main
 
 import (
@@ -11,6 +12,7 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -33,8 +35,12 @@ func main() {
 		log.Fatal(err)
 	}
 
+	measure := jobsPerSecond
+	if slices.Contains(os.Args, "options") {
+		measure = jobsPerSecondWithOptions
+	}
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
-		fmt.Println(jobsPerSecond(client, input.Text() == "typed"))
+		fmt.Println(measure(client, input.Text() == "typed"))
 	}
 }
 
@@ -75,4 +81,52 @@ func jobsPerSecond(client *qserver.Client, typed bool) float64 {
 		log.Fatal(err)
 	}
 	return jobs / time.Since(began).Seconds()
+}
+
+func optionsOf(o order) qserver.JobOptions {
+	return qserver.JobOptions{Group: o.To, GroupLimit: qserver.Ordered, Key: strconv.Itoa(o.ID)}
+}
+
+// jobsPerSecondWithOptions times both the enqueues and the work, because a kind has options for each.
+func jobsPerSecondWithOptions(client *qserver.Client, declared bool) float64 {
+	const jobs = 2000
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+
+	kind := ship
+	worker := qserver.Worker{Client: client, Queues: []string{ship.Queue}, Concurrency: 100, Logger: slog.New(slog.DiscardHandler)}
+	if declared {
+		kind.Options, kind.Timeout, kind.MaxAttempts = new(optionsOf), time.Minute, 5
+	} else {
+		worker.Timeout = time.Minute
+	}
+	var done atomic.Int64
+	worker.Handler = qserver.Router(kind.Route(func(context.Context, *qserver.Job, order) error {
+		if done.Add(1) == jobs {
+			stop()
+		}
+		return nil
+	}))
+
+	began := time.Now()
+	messages := make([]qserver.Message, jobs)
+	for i := range messages {
+		o := order{i, "tenant" + strconv.Itoa(i%500), []string{"tea", "cups", "a kettle"}}
+		msg := kind.Message(o)
+		if !declared {
+			msg.Group, msg.GroupLimit, msg.Key = o.To, qserver.Ordered, "ship:"+strconv.Itoa(o.ID)
+		}
+		messages[i] = msg
+	}
+	if _, err := client.EnqueueMany(ctx, messages); err != nil {
+		log.Fatal(err)
+	}
+
+	// Idle slots return up to a second after the last job, which is no part of the work.
+	ended := make(chan time.Time, 1)
+	context.AfterFunc(ctx, func() { ended <- time.Now() })
+	if err := worker.Run(ctx); err != nil {
+		log.Fatal(err)
+	}
+	return jobs / (<-ended).Sub(began).Seconds()
 }
