@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -165,12 +167,13 @@ func TestBatchIsAbortedAfterItsContextHasEnded(t *testing.T) {
 }
 
 func TestAbortOutlastsItsContextOnlyBriefly(t *testing.T) {
+	absent := filepath.Join(t.TempDir(), "s")
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 
 		start := time.Now()
-		wantError(t, connect(t, "%2Fno-socket"+patient).AbortBatch(ctx, "q:name"), context.Canceled)
+		wantError(t, connect(t, url.PathEscape(absent)+patient).AbortBatch(ctx, "q:name"), context.Canceled)
 		if took := time.Since(start); took != gracePeriod {
 			t.Errorf("the call took %v, want %v", took, gracePeriod)
 		}
