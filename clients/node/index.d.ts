@@ -28,6 +28,15 @@ export interface Message extends EnqueueOptions {
   body: Body;
 }
 
+/** A message that names its queue, as those of a kind do. */
+export interface QueueMessage extends Message {
+  queue: string;
+  /** Enqueues it as add does: only if no unfinished message has its key. */
+  unique?: boolean;
+}
+
+export type MessageOptions = Partial<Omit<QueueMessage, 'body'>>;
+
 /** The priority and trace are the callback's. */
 export interface BatchOptions extends Pick<EnqueueOptions, 'priority' | 'trace'> {
   /** Up to 128 bytes without spaces, colons, slashes or commas. Default: random. */
@@ -63,12 +72,15 @@ export interface Reservation {
   readonly receipt: string;
 }
 
+/** console.log and JSON.stringify show only the size of the body and error. */
 export interface Job extends Reservation {
   readonly body: Buffer;
   readonly id: number;
+  /** Set if the body names a kind. */
+  readonly kind?: string;
   /** Starts at 1. */
   readonly attempt: number;
-  /** A failure makes the job a dead letter. It is never true in a queue without max_deliveries. */
+  /** A failure makes the job a dead letter. It follows the queue's max_deliveries and, within a router, the kind's maxAttempts. */
   readonly lastAttempt: boolean;
   /** By the server's clock. */
   readonly enqueuedAt: Date;
@@ -85,7 +97,8 @@ export interface Job extends Reservation {
   readonly batchResult?: BatchStatus;
   /**
    * Aborted once the worker learns that the job was canceled or has lost its lease. The job is then neither acked nor
-   * failed. It is also aborted at the shutdownTimeout, after which a handler that has read it has its job released.
+   * failed. It is also aborted at a function's timeout, and at the shutdownTimeout, after which a handler that has
+   * read it has its job released.
    * Every job of a Worker has a signal, but those from reserve and copies such as { ...job } do not.
    */
   signal?: AbortSignal;
@@ -105,8 +118,12 @@ export interface Counts {
 export class Client {
   /** The default is QSERVER_URL, or else 127.0.0.1:11211. */
   constructor(url?: string);
+  /** The options override the message's. Returns null also for a unique message whose key is in use. */
+  enqueue(message: QueueMessage, options?: EnqueueOptions): Promise<number | null>;
   /** Returns the message ID, or null if the message was already stored. */
   enqueue(queue: string, body: Body, options?: EnqueueOptions): Promise<number | null>;
+  /** Enqueues each message in its own queue. */
+  enqueueMany(messages: Iterable<QueueMessage>, options?: Omit<EnqueueOptions, 'dedup' | 'key'>): Promise<(number | null)[]>;
   /** A message's options override the shared ones. After a failure, see {@link QserverError.stored}. */
   enqueueMany(queue: string, messages: Iterable<Body | Message>, options?: Omit<EnqueueOptions, 'dedup'>): Promise<(number | null)[]>;
   /** Enqueues a message unless an unfinished one has its key, and returns whether it is stored. */
@@ -120,6 +137,8 @@ export class Client {
   cancel(queue: string, key: string | number, options?: { running?: boolean }): Promise<boolean>;
   // This overload comes last, so that a bound cancel fits as a callback of map.
   cancel(queue: string, key: string | number): Promise<boolean>;
+  /** Opens a batch whose callback is this message. Of a message's options, it may have only priority and trace. */
+  openBatch(callback: QueueMessage, options?: BatchOptions): Promise<string>;
   /** Opens a batch whose callback has this queue and body (up to 64 KiB), and returns its reference, QUEUE:NAME. */
   openBatch(queue: string, body: Body, options?: BatchOptions): Promise<string>;
   /**
@@ -156,17 +175,70 @@ export class Client {
   /** Waits for pending calls and disconnects. Idle connections do not keep the process alive. */
   close(): Promise<void>;
 }
+/** `await using` calls close. */
+export interface Client extends AsyncDisposable {}
 
 /** Fails the job by throwing or rejecting. See also {@link PermanentError} and {@link RetryLater}. */
 export type Handler = (job: Job) => unknown;
 
-/** Jobs maps the name of each kind of job to the type of its params. They travel as JSON, and are not checked at run time. */
-export function kinds<Jobs>(): {
-  /** Returns the body of a job. Throws a TypeError unless the kind is 1 to 100 ASCII letters, digits and _.:- */
-  body(...job: { [Kind in keyof Jobs & string]: [kind: Kind, params: Jobs[Kind]] }[keyof Jobs & string]): string;
-  /** Runs each job by its kind. One that is not JSON, or has no handler, fails like any other, because a newer worker may get the retry. */
-  router(handlers: { [Kind in keyof Jobs]-?: (params: Jobs[Kind], job: Job) => unknown }): Handler;
-};
+type GroupLimit = NonNullable<EnqueueOptions['groupLimit']>;
+
+export interface KindOptions<Params> {
+  queue?: string;
+  group?: (params: Params) => string | number | bigint;
+  groupLimit?: GroupLimit | ((params: Params) => GroupLimit);
+  /** The job's key is KIND:KEY, so that kinds can share a queue. */
+  key?: (params: Params) => string | number | bigint;
+  /** A job whose key is in use is discarded, instead of replacing the waiting one. */
+  unique?: boolean;
+  /** Replaces the worker's timeout. */
+  timeout?: number;
+  /** If this attempt or a later one fails, the job becomes a dead letter. The queue's max_deliveries applies too. */
+  maxAttempts?: number;
+}
+
+/**
+ * Params as a handler gets them. A value with toJSON, such as a Date, arrives as that method's result, and an object loses
+ * its methods. An integer arrives as a bigint if a number would change it.
+ */
+export type Received<T> = unknown extends T ? T
+  : T extends string | number | boolean | null | undefined ? T
+  : T extends { toJSON(...args: any[]): infer Result } ? Result
+  : T extends bigint ? number | bigint
+  : T extends Function ? undefined
+  : T extends readonly (infer Item)[] ? (Item[] extends T ? Received<Item>[] : { [Index in keyof T]: Received<T[Index]> })
+  : { [Name in keyof T]: Received<T[Name]> };
+
+type KindAndParams<Jobs, Rest extends unknown[] = []> = {
+  [Kind in keyof Jobs & string]: [kind: Kind, params: Jobs[Kind], ...rest: Rest];
+}[keyof Jobs & string];
+
+/**
+ * A kind is 1 to 100 ASCII letters, digits and _.:-
+ * message and body throw a TypeError for a value that JSON would lose, such as NaN, a Map, or undefined in an array.
+ */
+export interface Kinds<Jobs> {
+  /** Returns a job with its kind's queue, group and key. The options override those, and a key in them gets no prefix. */
+  message(...job: KindAndParams<Jobs, [options?: MessageOptions]>): QueueMessage;
+  /** Returns the key that the kind derives, for cancel. */
+  key(...job: KindAndParams<Jobs>): string;
+  /** Returns only the body. It throws a TypeError if the kind declares a group or key, which the job would lack. */
+  body(...job: KindAndParams<Jobs>): string;
+  /**
+   * Runs each job by its kind. A job of an unknown kind waits for a newer worker, without using an attempt, until it is an
+   * hour old. It then fails like any other, as does one that is not JSON.
+   */
+  router(handlers: { [Kind in keyof Jobs]-?: (params: Received<Jobs[Kind]>, job: Job) => unknown }): Handler;
+}
+
+/** Jobs maps the name of each kind of job to the type of its params. They travel as JSON, and their types are not checked at run time. */
+export function kinds<Jobs>(options?: NoInfer<{ [Kind in keyof Jobs]?: KindOptions<Jobs[Kind]> }>): Kinds<Jobs>;
+
+/**
+ * Returns the values for INSERT INTO qserver_outbox (queue, body, options). The delay starts now, and the TTL when the row is
+ * relayed. It throws if the message is invalid, or has a dedup ID.
+ */
+export function outboxRow(message: QueueMessage): [queue: string, body: Buffer, options: string];
 
 /** A handler throws this to make its job a dead letter. If it has a cause but no message, the cause is reported. */
 export class PermanentError extends Error {
@@ -180,6 +252,18 @@ export class RetryLater extends Error {
   readonly delay: number;
 }
 
+/** A line about a job has all but err, which only a failure has, and kind, if the job has none. */
+export interface LogFields extends Partial<Pick<Job, 'queue' | 'id' | 'kind' | 'attempt'>> {
+  /** What the function has thrown. For a module, it is a copy with only the name, message and stack. */
+  err?: Error;
+}
+
+/** pino and console fit. */
+export interface Logger {
+  info(fields: LogFields, message: string): void;
+  warn(fields: LogFields, message: string): void;
+}
+
 export interface WorkerOptions {
   /** In priority order. */
   queues: string | readonly string[];
@@ -188,7 +272,10 @@ export interface WorkerOptions {
   concurrency?: number;
   /** Extended while the job runs. Default: 30. */
   lease?: number;
-  /** Kills and fails a job that runs longer. Requires a handler module. */
+  /**
+   * Fails a job that runs longer. A module's process is killed. A function has its job.signal aborted, and is abandoned
+   * after five more seconds, so it may run beside the job's retry.
+   */
   timeout?: number;
   /**
    * How long jobs may go on after stop. Then, or at a second signal, job.signal aborts, and jobs that do not succeed are
@@ -206,6 +293,8 @@ export interface WorkerOptions {
   log?: (message: string) => void;
   /** Gets the lines that report no problem, such as the start line. Default: console.error, unless log is set. */
   info?: (message: string) => void;
+  /** Replaces log and info, and also gets fields. */
+  logger?: Logger;
 }
 
 export class Worker {
@@ -221,6 +310,8 @@ export class Worker {
    */
   close(): Promise<void>;
 }
+/** `await using` calls close. */
+export interface Worker extends AsyncDisposable {}
 
 export class QserverError extends Error {
   /** After a failed enqueue: the index and ID of each message that is known to be stored. */

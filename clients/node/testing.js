@@ -4,7 +4,9 @@ const { connect } = require('node:net');
 const { devNull } = require('node:os');
 const { setTimeout: sleep } = require('node:timers/promises'); // taken before a test can fake it
 const { Client } = require('./src/client');
-const { runHandler } = require('./src/handler');
+const { runFunction } = require('./src/handler');
+const { kindOf } = require('./src/kinds');
+const { Limits } = require('./src/limits');
 const { refuseUnknown } = require('./src/options');
 const { storedName } = require('./src/protocol');
 const { defaultsUsed, offLimits, parseUrl } = require('./src/url');
@@ -69,7 +71,12 @@ class Server {
   }
 
   /** @type {api.Server['bodies']} */
-  async bodies(queue, state = 'waiting') {
+  async bodies(queue, state) {
+    return (await this.jobs(queue, state)).map(({ body }) => body);
+  }
+
+  /** @type {api.Server['jobs']} */
+  async jobs(queue, state = 'waiting') {
     if (!['waiting', 'ready', 'delayed', 'dead'].includes(state)) {
       throw new TypeError(`invalid state ${state}: expected waiting, ready, delayed or dead`);
     }
@@ -82,13 +89,16 @@ class Server {
       for (const message of await this.#list(`/api/v1/queue/messages?${name}&state=${each}`, 'messages')) messages.set(message.id, message);
     }
 
-    const bodies = [];
-    for (const { id, size, body_base64: listed = '' } of [...messages.values()].sort((a, b) => a.id - b.id)) {
+    const jobs = [];
+    for (const { id, size, group, key, due, body_base64: listed = '' } of [...messages.values()].sort((a, b) => a.id - b.id)) {
       const start = Buffer.from(listed, 'base64'); // a list cuts long bodies off
       const body = start.length < size ? await this.#request(`/api/v1/queue/messages/${id}/body?${name}`) : start;
-      if (body) bodies.push(body);
+      if (!body) continue;
+
+      const kind = kindOf(body);
+      jobs.push({ body, ...(kind && { kind }), ...(group && { group }), ...(key && { key }), ...(due && { dueAt: new Date(due) }) });
     }
-    return bodies;
+    return jobs;
   }
 
   /** @type {api.Server['drain']} */
@@ -146,6 +156,10 @@ class Server {
     await closed;
   }
 
+  [Symbol.asyncDispose]() {
+    return this.close();
+  }
+
   async #start() {
     const port = await this.#process.restart();
     this.#setVariables(port);
@@ -167,23 +181,25 @@ class Server {
   }
 
   /**
-   * Runs a job and reports its outcome as a worker would, except for the length of delays.
+   * Runs a job and reports its outcome as a worker would, except for the length of delays, and that an unknown kind fails.
    * @param {import('./index').Handler} handler
    * @param {import('./index').Job} job
    */
   async #run(handler, job) {
     /** @type {unknown} */
     let thrown;
-    const outcome = await runHandler(handler, job, new AbortController(), (error) => {
+    const limits = new Limits();
+    const outcome = limits.end(await runFunction(handler, job, new AbortController(), limits, (error) => {
       thrown = error;
-    });
+    }));
 
     if (typeof outcome === 'string') {
       await this.#client.ack(job);
-    } else if ('delay' in outcome) {
+    } else if ('delay' in outcome && !outcome.unknownKind) {
       await this.#client.requeue(job, { delay: DAY });
     } else {
-      await (outcome.bury ? this.#client.bury(job, outcome.reason) : this.#client.fail(job, outcome.reason, { backoff: DAY }));
+      const { reason, bury } = 'reason' in outcome ? outcome : { reason: thrown, bury: false };
+      await (bury ? this.#client.bury(job, reason) : this.#client.fail(job, reason, { backoff: DAY }));
       throw thrown;
     }
   }
@@ -267,7 +283,9 @@ function bodyOf(response) {
 /** @type {typeof api.makeJob} */
 function makeJob(queue, body, fields) {
   const defaults = { id: 0, receipt: '0', attempt: 1, lastAttempt: false, enqueuedAt: new Date(), trace: null, error: null, flags: 0 };
-  return { queue, body: Buffer.from(body), ...defaults, signal: new AbortController().signal, ...fields };
+  const bytes = Buffer.from(body);
+  const kind = kindOf(bytes);
+  return { queue, body: bytes, ...defaults, ...(kind && { kind }), signal: new AbortController().signal, ...fields };
 }
 
 module.exports = { Server, makeJob };

@@ -53,7 +53,7 @@ func init() {
 			return nodeCommand(t, "node", "inline.js", handler, string(options))
 		},
 		producer: producer,
-		lacks:    map[feature]string{jobTimeout: "a running function cannot be stopped"},
+		lacks:    map[feature]string{jobTimeout: "a function is abandoned, not stopped; the package's tests cover that"},
 	})
 }
 

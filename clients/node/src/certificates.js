@@ -1,8 +1,8 @@
 // @ts-check
 'use strict';
-const { readFileSync, readdirSync } = require('node:fs');
-const path = require('node:path');
-const tls = require('node:tls');
+const { readFileSync, readdirSync } = process.getBuiltinModule('node:fs');
+const path = process.getBuiltinModule('node:path');
+const tls = process.getBuiltinModule('node:tls');
 
 /** @import { Config } from './url' */
 
@@ -13,7 +13,7 @@ const BUNDLES = ['/etc/ssl/certs/ca-certificates.crt', '/etc/pki/tls/certs/ca-bu
 let system;
 /** @type {readonly string[] | undefined} */
 let inherited;
-/** @type {WeakMap<Config, {files: string, authorities?: readonly string[], context: tls.SecureContext}>} */
+/** @type {WeakMap<Config, {files: string, authorities?: readonly string[], context: import('node:tls').SecureContext}>} */
 const contexts = new WeakMap();
 
 /**

@@ -5,7 +5,7 @@ const { Worker: Thread } = require('node:worker_threads');
 const { describe } = require('./errors');
 const { abortJob, runHandler } = require('./handler');
 
-/** @param {import('./consumer').Outcome | {crash: string}} qserver */
+/** @param {import('./handler-process').Report} qserver */
 const send = (qserver) => process.send?.({ qserver }, undefined, undefined, () => {}); // if the worker is gone, the watchdog acts
 /** @param {unknown} error */
 const crash = (error) => send({ crash: describe(error) });
@@ -16,7 +16,7 @@ let controller;
 /** @type {(handler: import('../index').Handler, job: import('../index').Job) => Promise<void>} */
 async function run(handler, job) {
   controller = new AbortController();
-  const outcome = await runHandler(handler, job, controller);
+  const outcome = await runHandler(handler, job, controller, (limits) => send({ limits }));
   controller = undefined;
   send(outcome);
 }

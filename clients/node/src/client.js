@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { randomBytes } = require('node:crypto');
+const { randomBytes } = process.getBuiltinModule('node:crypto');
 const {
   BatchExistsError, NoBatchError, QserverError, RefusedError, UnavailableError, concernsOneTry, hadNoEffect, outcomeUnknown,
 } = require('./errors');
@@ -13,7 +13,11 @@ const { seconds } = require('./seconds');
 const { Session, connectionRefusals } = require('./session');
 const { parseUrl } = require('./url');
 
-/** @import * as api from '../index' */
+/**
+ * @import * as api from '../index'
+ * @typedef {Iterable<api.Body | api.Message | api.QueueMessage>} Messages
+ * @typedef {Map<number, {queue: string, command: protocol.Command}>} Chunk
+ */
 
 const CHUNK_MESSAGES = 1000;
 const CHUNK_BYTES = 1 << 20;
@@ -24,21 +28,24 @@ let lastBulk = 0;
 
 /**
  * Yields enqueue commands in bounded groups, keyed by the index of their message.
- * @param {string} queue
- * @param {Iterable<api.Body | api.Message>} messages
+ * @param {string} prefix
+ * @param {string | undefined} queue overrides the messages' own
+ * @param {Messages} messages
  * @param {api.EnqueueOptions} options
  * @param {boolean} unique
  * @param {protocol.StoredBatch} [batch]
  */
-function* chunks(queue, messages, options, unique, batch) {
-  /** @type {Map<number, protocol.Command>} */
+function* chunks(prefix, queue, messages, options, unique, batch) {
+  /** @type {Chunk} */
   let chunk = new Map();
   let [index, bytes] = [0, 0];
   const bulk = ++lastBulk;
   for (const item of messages) {
-    const message = typeof item === 'string' || ArrayBuffer.isView(item) ? { body: item } : item;
-    const command = protocol.enqueue(queue, { ...options, ...message }, unique, bulk, batch);
-    chunk.set(index++, command);
+    const given = typeof item === 'string' || ArrayBuffer.isView(item) ? { body: item } : item;
+    const { queue: ownQueue, unique: ownUnique = false, ...message } = /** @type {api.QueueMessage} */ ({ ...options, ...given });
+    const name = queue ?? ownQueue;
+    const command = protocol.enqueue(protocol.storedName(prefix, name), message, unique || ownUnique, bulk, batch);
+    chunk.set(index++, { queue: name, command });
     bytes += command.body?.length ?? 0;
     if (chunk.size === CHUNK_MESSAGES || bytes >= CHUNK_BYTES) {
       yield chunk;
@@ -47,6 +54,17 @@ function* chunks(queue, messages, options, unique, batch) {
   }
   yield chunk;
 }
+
+/**
+ * Returns a message with the options that the caller has set by hand.
+ * @type {(message: api.QueueMessage, options?: object) => api.QueueMessage}
+ */
+function override(message, options) {
+  return options ? { ...message, ...Object.fromEntries(Object.entries(options).filter(([, value]) => value != null)) } : message;
+}
+
+/** @type {(first: unknown) => first is object} tells a message, or a list of them, from a queue's name */
+const isObject = (first) => typeof first === 'object' && first !== null;
 
 /** @implements {api.Client} */
 class Client {
@@ -69,15 +87,21 @@ class Client {
     this.#pool = new Pool(() => new Session(this.#config, finder));
   }
 
-  /** @type {api.Client['enqueue']} */
+  /** @type {(queue: string | api.QueueMessage, body?: any, options?: api.EnqueueOptions) => Promise<number | null>} */
   async enqueue(queue, body, options) {
+    if (isObject(queue)) {
+      const { batch, ...message } = override(queue, body);
+      return (await this.enqueueMany([message], { batch }))[0];
+    }
+
     const { batch, ...message } = { ...options, body };
     return (await this.enqueueMany(queue, [message], { batch }))[0];
   }
 
-  /** @type {api.Client['enqueueMany']} */
+  /** @type {(queue: string | Iterable<api.QueueMessage>, messages?: any, options?: api.EnqueueOptions) => Promise<(number | null)[]>} */
   async enqueueMany(queue, messages, options = {}) {
-    return (await this.#enqueueAll(queue, messages, options, false)).map((id) => id ?? null);
+    const ids = isObject(queue) ? this.#enqueueAll(undefined, queue, messages ?? {}, false) : this.#enqueueAll(queue, messages, options, false);
+    return (await ids).map((id) => id ?? null);
   }
 
   /** @type {api.Client['add']} */
@@ -159,14 +183,20 @@ class Client {
     return (await this.#sendOnce(PING, command)).status === 'HD'; // a producer may not count
   }
 
-  /** @type {api.Client['openBatch']} */
+  /** @type {(queue: string | api.QueueMessage, body?: any, options?: api.BatchOptions) => Promise<string>} */
   async openBatch(queue, body, options = {}) {
+    if (isObject(queue)) {
+      const { queue: name, body: callback, ...rest } = override(queue, body);
+      if ((rest.group ?? rest.key) != null) throw new TypeError("a batch's callback cannot have a group or key");
+      return this.openBatch(name, callback, rest);
+    }
+
     const name = options.name ?? randomBytes(16).toString('hex');
     const batch = `${queue}:${name}`;
 
     const command = protocol.openBatch(this.#storedName(queue), body, { ...options, name });
     const stored = new Map();
-    await this.#track(() => this.#store(queue, new Map([[0, command]]), stored));
+    await this.#track(() => this.#store(new Map([[0, { queue, command }]]), stored));
     if (stored.size === 0) throw new BatchExistsError(`batch ${batch} exists, and has not finished`);
     return batch;
   }
@@ -198,6 +228,10 @@ class Client {
     this.#pool.close();
   }
 
+  [Symbol.asyncDispose]() {
+    return this.close();
+  }
+
   /**
    * After a lost response, a missing batch is no error, because the earlier attempt may have let it finish.
    * @param {string} batch
@@ -225,8 +259,8 @@ class Client {
 
   /**
    * Calls #storeAll, and makes the end of the messages' batch wait for it.
-   * @param {string} queue
-   * @param {Iterable<api.Body | api.Message>} messages
+   * @param {string | undefined} queue
+   * @param {Messages} messages
    * @param {api.EnqueueOptions} options
    * @param {boolean} unique
    */
@@ -237,8 +271,8 @@ class Client {
 
   /**
    * Returns each message's ID, null for a duplicate, or undefined for a unique message whose key is taken.
-   * @param {string} queue
-   * @param {Iterable<api.Body | api.Message>} messages
+   * @param {string | undefined} queue
+   * @param {Messages} messages
    * @param {api.EnqueueOptions} options
    * @param {boolean} unique
    * @param {protocol.StoredBatch} [batch]
@@ -252,9 +286,9 @@ class Client {
     return this.#track(async () => {
       let length = 0;
       try {
-        for (const chunk of chunks(this.#storedName(queue), messages, options, unique, batch)) {
+        for (const chunk of chunks(this.#config.prefix, queue, messages, options, unique, batch)) {
           length += chunk.size;
-          await this.#store(queue, chunk, stored);
+          await this.#store(chunk, stored);
         }
       } catch (error) {
         throw error instanceof Error ? Object.assign(error, { stored }) : error;
@@ -266,11 +300,10 @@ class Client {
   /**
    * Sends a chunk, and adds the accepted messages to stored. It resends only unanswered ones: a refused one would follow its successors.
    * The refusal of a resend leaves open whether an earlier try has stored the message.
-   * @param {string} queue
-   * @param {Map<number, protocol.Command>} chunk
+   * @param {Chunk} chunk
    * @param {Map<number, number | null>} stored
    */
-  async #store(queue, chunk, stored) {
+  async #store(chunk, stored) {
     /** @type {unknown} */
     let refusal;
     /** @type {Error | undefined} */
@@ -279,7 +312,7 @@ class Client {
     await this.#session.retrying(async (round) => {
       /** @type {Error | undefined} */
       let outage;
-      await Promise.all([...chunk].map(async ([index, command]) => {
+      await Promise.all([...chunk].map(async ([index, { queue, command }]) => {
         try {
           const response = await this.#session.moveAndSend(round, command);
           if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));

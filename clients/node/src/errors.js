@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { inspect, types } = require('node:util');
+const { inspect, types } = process.getBuiltinModule('node:util');
 
 /** The server's limit, in seconds. */
 const MAX_DELAY = 10 * 365 * 86400;
@@ -64,6 +64,20 @@ class RetryLater extends Error {
 
   get [OUTCOME]() {
     return 'delay';
+  }
+}
+
+/** A router's job waits for a newer worker. As a RetryLater, it is no failure to the application's wrappers either. */
+class UnknownKind extends RetryLater {
+  /**
+   * @param {string} message
+   * @param {string} kind
+   * @param {number} delay
+   */
+  constructor(message, kind, delay) {
+    super(delay);
+    this.message = message;
+    this.unknownKind = kind;
   }
 }
 
@@ -137,13 +151,13 @@ function describe(thrown) {
  */
 function outcomeOf(error) {
   // A subclass can overwrite the delay. Less than a millisecond would be rounded to none.
-  if (error?.[OUTCOME] === 'delay' && isDelay(error.delay)) return { delay: Math.max(error.delay, 0.001) };
+  if (error?.[OUTCOME] === 'delay' && isDelay(error.delay)) return { delay: Math.max(error.delay, 0.001), unknownKind: error.unknownKind };
   if (error?.[OUTCOME] !== 'bury') return { reason: describe(error) };
   return { reason: describe(!error.message && isError(error.cause) ? error.cause : error), bury: true };
 }
 
 module.exports = {
   QserverError, UnavailableError, ConnectError, NoLeaderError, RefusedError, NotStoredError, TooLargeError, PermissionError,
-  AuthenticationError, BatchExistsError, NoBatchError, BatchAbortedError, PermanentError, RetryLater,
-  concernsOneTry, hadNoEffect, outcomeUnknown, responseError, describe, outcomeOf,
+  AuthenticationError, BatchExistsError, NoBatchError, BatchAbortedError, PermanentError, RetryLater, UnknownKind,
+  MAX_DELAY, concernsOneTry, hadNoEffect, isError, outcomeUnknown, responseError, describe, outcomeOf,
 };

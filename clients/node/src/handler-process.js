@@ -1,10 +1,13 @@
 // @ts-check
 'use strict';
-const { fork } = require('node:child_process');
-const { readFile } = require('node:fs');
-const { timerDelay } = require('./seconds');
+const { fork } = process.getBuiltinModule('node:child_process');
+const { readFile } = process.getBuiltinModule('node:fs');
+const { Limits } = require('./limits');
 
-/** @import { Outcome } from './consumer' */
+/**
+ * @import { Outcome } from './consumer'
+ * @typedef {Outcome | {crash: string} | {limits: import('./limits').KindLimits}} Report from the child
+ */
 
 const EXIT_TIMEOUT = 5;
 const CANCELED = 'the worker stopped';
@@ -29,6 +32,8 @@ class HandlerProcess {
   /** @type {string | undefined} */
   #killedFor;
   #loading = false;
+  /** @type {Limits | undefined} of the latest job */
+  #limits;
 
   /**
    * @param {string} url
@@ -63,11 +68,12 @@ class HandlerProcess {
     };
     child.on('error', (error) => ended(String(error)));
     child.on('exit', (code, signal) => ended(`ExitError: the handler exited with ${signal ?? `status ${code}`}`));
-    child.on('message', (/** @type {{qserver?: Outcome | {crash: string}} | null} */ message) => {
+    child.on('message', (/** @type {{qserver?: Report} | null} */ message) => {
       relayToWatcher(message);
       const report = message?.qserver; // applications send messages too, such as "ready" for a process manager
       if (!report || this.#child !== child || this.#killedFor) return;
       if (typeof report === 'object' && 'crash' in report) this.kill(report.crash);
+      else if (typeof report === 'object' && 'limits' in report) this.#limits?.set(report.limits);
       else this.#resolve?.(report);
     });
     this.#loading = true;
@@ -85,14 +91,15 @@ class HandlerProcess {
 
   /**
    * @param {import('../index').Job | 'exit'} job
-   * @param {number} [timeout]
+   * @param {Limits} limits which the caller ends
    * @returns {Promise<Outcome>}
    */
-  async run(job, timeout) {
+  async run(job, limits) {
     if (!this.#child) return 'requeue';
     this.#child.send(job, () => {}); // if this fails, the exit event has the reason
-    const timer = timeout && setTimeout(() => this.kill(`TimeoutError: the job timed out after ${timeout} s`), timerDelay(timeout));
-    return this.#outcome().finally(() => clearTimeout(timer));
+    this.#limits = limits;
+    limits.start((timeout) => this.kill(`TimeoutError: the job timed out after ${timeout} s`));
+    return this.#outcome();
   }
 
   /**
@@ -104,7 +111,8 @@ class HandlerProcess {
   }
 
   async close() {
-    await this.run('exit', EXIT_TIMEOUT);
+    const limits = new Limits(EXIT_TIMEOUT);
+    limits.end(await this.run('exit', limits));
   }
 
   /** @param {string} reason the job's failure, which is reported once the process has ended */

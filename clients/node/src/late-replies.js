@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { setImmediate: readInput, setTimeout: sleep } = require('node:timers/promises');
+const { setImmediate: readInput, setTimeout: sleep } = process.getBuiltinModule('node:timers/promises');
 const { Connection, LATE } = require('./connection');
 const { FIRST_TRY, handshake } = require('./session');
 

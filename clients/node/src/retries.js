@@ -14,11 +14,11 @@ const recentlyLogged = new Set();
  * Reports whether a message of this kind should be logged, and if so, suppresses the next ones for a while.
  * @param {string} kind
  */
-function isFirstLately(kind) {
+function isFirstLately(kind, pause = LOG_PAUSE) {
   if (recentlyLogged.has(kind)) return false;
 
   recentlyLogged.add(kind);
-  setTimeout(() => recentlyLogged.delete(kind), LOG_PAUSE).unref();
+  setTimeout(() => recentlyLogged.delete(kind), pause).unref();
   return true;
 }
 

@@ -1,7 +1,7 @@
 // @ts-check
 'use strict';
 // Test runners replace the global timers with fake ones, which must not govern real I/O.
-const { clearImmediate, clearTimeout, setImmediate, setTimeout } = require('node:timers');
+const { clearImmediate, clearTimeout, setImmediate, setTimeout } = process.getBuiltinModule('node:timers');
 
 /**
  * Validates a duration, and rounds it to the server's precision of a millisecond.

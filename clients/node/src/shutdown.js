@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { clearTimeout, setImmediate, setTimeout } = require('node:timers');
+const { clearTimeout, setImmediate, setTimeout } = process.getBuiltinModule('node:timers');
 const { seconds, timerDelay } = require('./seconds');
 
 /** Milliseconds within which a repeated signal counts as the first. npm passes on a Ctrl-C that has already arrived. */

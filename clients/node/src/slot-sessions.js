@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { setTimeout: sleep } = require('node:timers/promises');
+const { setTimeout: sleep } = process.getBuiltinModule('node:timers/promises');
 const protocol = require('./protocol');
 const { timerDelay } = require('./seconds');
 const { Session } = require('./session');

@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { isIPv6 } = require('node:net');
+const { isIPv6 } = process.getBuiltinModule('node:net');
 
 /**
  * @typedef {{host: string, port: number} | {path: string}} Address

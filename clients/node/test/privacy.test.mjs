@@ -26,7 +26,12 @@ test('a job shows the size of its body and error', async () => {
   const shownWorker = inspect(worker, { depth: null, showHidden: true });
   await worker.close();
   assert.match(inspect(job), /body: <6 bytes>,.*error: <9 bytes>/s);
-  assert.equal(JSON.parse(JSON.stringify(job)).error, 'no s3cret');
+  assert.doesNotMatch(inspect(job), /Symbol/);
+  assert.equal(job.error, 'no s3cret');
+  assert.partialDeepStrictEqual(JSON.parse(JSON.stringify({ job, reserved })), { // as pino does
+    job: { body: '<6 bytes>', error: '<9 bytes>', queue: 'shown', receipt: job.receipt },
+    reserved: { body: '<6 bytes>', error: null },
+  });
   assert.doesNotMatch(shownWorker, /s3cret/);
 });
 

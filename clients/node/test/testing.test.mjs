@@ -29,8 +29,11 @@ function setVariables(t, variables) {
 test('makeJob has the fields of a real job', async () => {
   await client.enqueue('made', 'é');
   const job = makeJob('made', 'é', { id: 7 });
-  await server.drain((real) => assert.deepEqual({ ...real, id: 7, receipt: '0', enqueuedAt: job.enqueuedAt, signal: job.signal }, job), 'made');
+  await server.drain((real) => assert.deepEqual({
+    ...Object.fromEntries(Object.entries(real)), id: 7, receipt: '0', enqueuedAt: job.enqueuedAt, signal: job.signal,
+  }, job), 'made');
   assert.equal(job.signal.aborted, false);
+  assert.equal(makeJob('made', '{"kind":"ship","params":1}').kind, 'ship');
 });
 
 test('bodies', async () => {

@@ -1,5 +1,5 @@
 // Compiled, never run.
-import { Client, NotStoredError, PermanentError, RetryLater, Worker, kinds, type Job } from 'qserver';
+import { Client, NotStoredError, PermanentError, RetryLater, Worker, kinds, outboxRow, type Job } from 'qserver';
 import { Server, makeJob } from 'qserver/testing';
 
 export async function example(client: Client): Promise<number | null | undefined> {
@@ -49,4 +49,29 @@ export function typedKinds(either: 'ship' | 'clean'): Worker {
   // @ts-expect-error The order is a number.
   router({ ship: ({ order }) => order.toUpperCase(), clean() {} });
   return new Worker(router({ ship: async ({ order }, job) => order + job.attempt, clean() {} }), { queues: 'shop' });
+}
+
+export async function kindsWithOptions(server: Server): Promise<Date | undefined> {
+  type Tree = string | Tree[] | { [name: string]: Tree };
+  interface Jobs { ship: { order: number; at: Date; ids: bigint[]; size: [number, string]; tree?: Tree }; clean: null }
+  const { message, key, router } = kinds<Jobs>({ ship: { queue: 'shop', key: ({ order }) => order, unique: true, maxAttempts: 3 } });
+  const params: Jobs['ship'] = { order: 7, at: new Date(), ids: [1n], size: [1, 'm'] };
+  // @ts-expect-error There is no such param.
+  kinds<Jobs>({ ship: { group: ({ tenant }) => tenant } });
+  // @ts-expect-error The params are those of another kind.
+  message('clean', params);
+
+  await using client = new Client();
+  const batch = await client.openBatch(message('clean', null, { queue: 'shop' }), { idle: 60 });
+  await client.enqueue(message('ship', params), { batch });
+  await client.enqueueMany([message('ship', params, { delay: 1 })], { batch });
+  await client.cancel(outboxRow(message('ship', params))[0], key('ship', params));
+
+  await using worker = new Worker(router({
+    ship: ({ at, ids, size, tree }, job) => [at, ids, size, tree, job.kind] satisfies
+      [string, (number | bigint)[], [number, string], Tree | undefined, string | undefined],
+    clean() {},
+  }), { queues: 'shop', timeout: 60, logger: console });
+  await worker.run();
+  return (await server.jobs('shop'))[0].dueAt;
 }
