@@ -12,6 +12,8 @@ import re
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, Literal, Self
 from urllib.parse import quote
 
@@ -22,9 +24,19 @@ from .client import Client
 from .records import Job
 from .url import URL, Address, defaults_used, off_limits
 
-__all__ = ["Server"]
+__all__ = ["Server", "StoredJob"]
 
 _DAY = 86400  # seconds. No lease or retry delay this long ends during a test, even under a debugger
+
+
+@dataclass(frozen=True)
+class StoredJob:
+    """A job as the server holds it. due_at is when a delayed job becomes ready."""
+
+    body: bytes
+    group: str = ""
+    key: str = ""
+    due_at: datetime | None = None
 
 
 class Server:
@@ -58,6 +70,10 @@ class Server:
 
     def bodies(self, queue: str, state: Literal["waiting", "ready", "delayed", "dead"] = "waiting") -> list[bytes]:
         """Returns the bodies of a queue's jobs, oldest first, without taking them. waiting is ready or delayed."""
+        return [job.body for job in self.jobs(queue, state)]
+
+    def jobs(self, queue: str, state: Literal["waiting", "ready", "delayed", "dead"] = "waiting") -> list[StoredJob]:
+        """Like bodies, but also returns each job's group, key and due time."""
         if state not in ("waiting", "ready", "delayed", "dead"):
             raise ValueError(f"invalid state {state!r}: expected waiting, ready, delayed or dead")
         self._await_callbacks()
@@ -70,14 +86,15 @@ class Server:
             for message in self._list(f"/api/v1/queue/messages?{name}&state={each}", "messages")
         }
 
-        bodies = []
+        jobs = []
         for id, message in sorted(messages.items()):
             body: bytes | None = base64.b64decode(message.get("body_base64", ""))
             if len(body or b"") < message["size"]:  # a list cuts long bodies off
                 body = self._request(f"/api/v1/queue/messages/{id}/body?{name}")
             if body is not None:
-                bodies.append(body)
-        return bodies
+                due_at = datetime.fromisoformat(message["due"]) if "due" in message else None
+                jobs.append(StoredJob(body, message.get("group", ""), message.get("key", ""), due_at))
+        return jobs
 
     def drain(self, handler: Handler, queues: str | Sequence[str], *, limit: int = 1000) -> int:
         """Calls the handler in this thread until no job is ready, and returns the number of calls.

@@ -10,12 +10,13 @@ import tempfile
 import time
 import unittest
 from contextlib import closing, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest import mock
 from urllib.parse import quote
 
 from qserver import Client, GroupedMessage, Job, PermanentError, RetryLater, _test_process
-from qserver.testing import Server
+from qserver.testing import Server, StoredJob
 
 from .server import binary
 
@@ -51,6 +52,16 @@ class Jobs(unittest.TestCase):
         self.assertEqual(self.server.make_due(queue), 1)
         self.assertEqual(len(self.server.bodies(queue, "ready")), 103)
         self.assertRaisesRegex(ValueError, "invalid state", self.server.bodies, queue, "failed")
+
+    def test_jobs(self):
+        at = datetime.now(UTC) + timedelta(days=1)
+        self.client.enqueue("listed", "plain")
+        self.client.enqueue("listed", "later", group="é 1", key="k", at=at)
+
+        plain, later = self.server.jobs("listed")
+        self.assertEqual(plain, StoredJob(b"plain"))
+        self.assertEqual((later.body, later.group, later.key), (b"later", "é 1", "k"))
+        self.assertAlmostEqual(later.due_at, at, delta=timedelta(minutes=10))
 
     def test_failure_is_raised_and_retried_when_due(self):
         self.client.enqueue("failing", "a")
