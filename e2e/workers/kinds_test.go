@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -60,8 +61,9 @@ func TestKindsCrossLanguages(t *testing.T) {
 				}
 				return nil
 			})
-			if example.name == "go" { // its router lets the job of the unknown kind wait
-				harness.Eventually(t, "the worker warns", func() bool { return strings.Contains(worker.Output(), "kind=newer") })
+			if example.name == "go" || strings.HasPrefix(example.name, "TypeScript") { // a router lets the job of the unknown kind wait
+				warning := regexp.MustCompile(`kind[= ]newer`)
+				harness.Eventually(t, "the worker warns", func() bool { return warning.MatchString(worker.Output()) })
 				if dead := s.State(t, "mail").Dead; dead != 0 {
 					t.Errorf("got %d dead letters, want none", dead)
 				}
