@@ -68,7 +68,7 @@ var (
 // database/sql has no portable error codes.
 var (
 	loginRefused = regexp.MustCompile(`authentication failed|Access denied|unable to open database file|not a database|x509: |` +
-		`SQLSTATE (3D000|28000)|Unknown database|no such database|unsupported startup parameter|cannot select the URL's schema`)
+		`SQLSTATE (3D000|28000)|Unknown database|no such database|unsupported startup parameter`)
 	lockedOrLate = regexp.MustCompile(`(?i)\blocked|timeout|deadlock`)
 	readOnly     = regexp.MustCompile(`read-only|READ ONLY`)
 )
@@ -80,8 +80,9 @@ func (e unusableError) Unwrap() error { return e.error }
 
 // outboxTable runs the statements on the table qserver_outbox. It holds no connection between them.
 type outboxTable struct {
-	db      *sql.DB
-	timeout time.Duration
+	db         *sql.DB
+	timeout    time.Duration
+	searchPath string
 
 	dialect     dialect
 	kind        *dialect    // nil until the database has answered
@@ -191,6 +192,10 @@ func (t *outboxTable) identify(ctx context.Context) error {
 	t.dialect = *t.kind
 	for _, format := range []*string{&t.dialect.begin, &t.dialect.hint} {
 		*format = strings.ReplaceAll(*format, "$T", fmt.Sprint(roundUp(t.timeout, time.Second)))
+	}
+	if t.kind == postgres && t.searchPath != "" { // SET LOCAL, but with the value as a string
+		quoted := strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(t.searchPath)
+		t.dialect.begin += "; SELECT set_config('search_path', E'" + quoted + "', true)"
 	}
 
 	// SQLite before 3.43 must read a value to tell its size.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	qserver "qserver/clients/go"
+	"qserver/cmd/qserver/database"
 	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testmode"
 )
@@ -159,6 +160,22 @@ func TestRelayWithPostgres(t *testing.T) {
 		c.flush(0, "")
 		if c.Status().Oldest.IsZero() {
 			t.Error("monitoring does not see a row whose error is NULL")
+		}
+	})
+
+	// Like a pooler that ignores search_path, these connections keep the default path.
+	t.Run("schema", func(t *testing.T) {
+		const schema = `"Ann's \ $T $1?"`
+		db.do(strings.ReplaceAll(`CREATE SCHEMA @ AUTHORIZATION relay; CREATE TABLE @.qserver_outbox (LIKE qserver_outbox INCLUDING ALL);
+			GRANT ALL ON @.qserver_outbox TO relay; INSERT INTO @.qserver_outbox (queue, body) VALUES ('tenant', 'own');
+			INSERT INTO qserver_outbox (queue, body) VALUES ('tenant', 'public')`, "@", schema))
+		c := newRelayCase(t, s, openOutbox(t, url))
+		c.DB.SetMaxOpenConns(1)
+		c.SearchPath = database.SearchPath(url + "&schema=" + strings.Trim(schema, `"`))
+		c.flush(1, "")
+		c.wantJobs("tenant", "own")
+		if got := c.value("DELETE FROM qserver_outbox WHERE queue = 'tenant' RETURNING body"); got != "public" {
+			t.Errorf("after the relay, the connection's default table has the row %q", got)
 		}
 	})
 

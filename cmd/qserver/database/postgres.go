@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"errors"
 	"fmt"
 	"maps"
@@ -20,69 +19,12 @@ import (
 var libpqOption = regexp.MustCompile(`^(krbsrvname|host|port|dbname|passfile|service|options|application_name|` +
 	`channel_binding|require_auth|target_session_attrs|connect_timeout)$`)
 
-var errHiddenSchema = errors.New("the connection pooler cannot select the URL's schema: " +
-	"make it the user's default with ALTER ROLE … SET search_path, or connect directly")
-
 func openPostgres(u url) (*sql.DB, error) {
 	config, err := postgresConfig(u)
 	if err != nil {
 		return nil, err
 	}
-
-	plain := stdlib.GetConnector(*config)
-	schemas := cmp.Or(u.options["schema"], u.options["currentSchema"], u.options["schema_search_path"], u.options["search_path"])
-	if schemas == "" {
-		return sql.OpenDB(plain), nil
-	}
-	if u.options["schema"] != "" { // Prisma's is one name, whose case matters
-		schemas = pgx.Identifier{schemas}.Sanitize()
-	}
-
-	config = config.Copy()
-	config.RuntimeParams["search_path"] = schemas
-	return sql.OpenDB(schemaConnector{stdlib.GetConnector(*config), plain, schemas}), nil
-}
-
-// schemaConnector selects a search path.
-type schemaConnector struct {
-	driver.Connector                  // sends it with the login
-	plain            driver.Connector // does not
-	schemas          string
-}
-
-func (c schemaConnector) Connect(ctx context.Context) (driver.Conn, error) {
-	conn, err := c.Connector.Connect(ctx)
-	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok && strings.Contains(refusal.Message, "unsupported startup parameter") {
-		return c.connectPooled(ctx)
-	}
-	return conn, err
-}
-
-// connectPooled connects to PgBouncer, which refuses a search path at the login, and would pass a SET on to its other
-// clients. The default path must therefore lead to the same table.
-func (c schemaConnector) connectPooled(ctx context.Context) (driver.Conn, error) {
-	conn, err := c.plain.Connect(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	var same bool
-	err = pgx.BeginFunc(ctx, conn.(*stdlib.Conn).Conn(), func(tx pgx.Tx) error {
-		const table = "coalesce(to_regclass('qserver_outbox')::oid, 0)"
-		var byDefault uint32
-		if err := tx.QueryRow(ctx, "SELECT "+table).Scan(&byDefault); err != nil {
-			return err
-		}
-		if _, err := tx.Exec(ctx, "SELECT set_config('search_path', $1, true)", c.schemas); err != nil {
-			return err
-		}
-		return tx.QueryRow(ctx, "SELECT "+table+" = $1", byDefault).Scan(&same)
-	})
-	if err != nil || !same {
-		conn.Close()
-		return nil, cmp.Or(err, errHiddenSchema)
-	}
-	return conn, nil
+	return stdlib.OpenDB(*config), nil
 }
 
 func postgresConfig(u url) (*pgx.ConnConfig, error) {
