@@ -88,7 +88,9 @@ type outboxTable struct {
 	kind        *dialect    // nil until the database has answered
 	bodyType    string      // in PostgreSQL
 	binaryDedup bool        // likewise
-	file        os.FileInfo // in SQLite
+	path        string      // in SQLite
+	file        os.FileInfo // likewise
+	writable    bool        // check has passed, and finish has not failed since
 }
 
 // do runs one statement's use of a connection, within the dialect's settings.
@@ -217,11 +219,10 @@ func (t *outboxTable) renew(ctx context.Context) error {
 
 	// A connection to SQLite may hold the application's pragmas or the whole database, so it stays if it can.
 	if t.kind == sqlite {
-		var path string
-		if err := t.query(ctx, "SELECT file FROM pragma_database_list WHERE name = 'main'", nil, nil, &path); err != nil {
+		if err := t.locate(ctx); err != nil {
 			return err
 		}
-		if file, err := os.Stat(path); err == nil {
+		if file, err := os.Stat(t.path); err == nil {
 			if t.file != nil && !os.SameFile(t.file, file) {
 				t.dropConnections(ctx, t.db.Stats().Idle)
 			}
@@ -235,6 +236,17 @@ func (t *outboxTable) renew(ctx context.Context) error {
 		err = t.check(ctx)
 	}
 	return err
+}
+
+// locate finds SQLite's file, with symbolic links resolved. Unlike a SELECT, the pragma takes no lock.
+func (t *outboxTable) locate(ctx context.Context) error {
+	var name, path sql.NullString
+	found := func() {
+		if name.String == "main" {
+			t.path = path.String
+		}
+	}
+	return t.query(ctx, "PRAGMA database_list", nil, found, new(int), &name, &path)
 }
 
 // dropConnections closes up to count idle connections.
@@ -266,13 +278,16 @@ func (t *outboxTable) check(ctx context.Context) error {
 		}
 	}
 
-	for _, statement := range []string{
-		"SELECT " + t.columns(0) + ", error FROM qserver_outbox", t.dialect.update + " SET error = ''", t.dialect.delete,
-	} {
+	statements := []string{"SELECT " + t.columns(0) + ", error FROM qserver_outbox"}
+	if t.kind != sqlite || !t.writable { // in SQLite, even a write that changes nothing locks the application out
+		statements = append(statements, t.dialect.update+" SET error = ''", t.dialect.delete)
+	}
+	for _, statement := range statements {
 		if _, err := t.exec(ctx, statement+" WHERE 1 = 0"); err != nil {
 			return err
 		}
 	}
+	t.writable = true
 	return nil
 }
 
@@ -392,7 +407,7 @@ func (t *outboxTable) finish(ctx context.Context, rows []*outboxRow, reason stri
 	}
 
 	count, err := t.exec(ctx, statement+where, values...)
-	if err != nil || count == int64(len(rows)) {
+	if t.writable = err == nil; err != nil || count == int64(len(rows)) {
 		return count, err
 	}
 

@@ -3,7 +3,6 @@ package database
 import (
 	"database/sql"
 	neturl "net/url"
-	"time"
 
 	_ "modernc.org/sqlite" // registers the driver
 )
@@ -15,7 +14,7 @@ func openSQLite(u url) (*sql.DB, error) {
 		return nil, err
 	}
 
-	// A deploy may move a symbolic link in the path, of which an open connection knows nothing.
-	db.SetConnMaxLifetime(10 * time.Second)
+	// The application may replace the file. An open connection would keep the old write-ahead log, and apply it to the new file.
+	db.SetMaxIdleConns(0)
 	return db, nil
 }
