@@ -1,4 +1,4 @@
-// Package database opens the database of qserver relay, given a URL as Django, Rails, SQLAlchemy or Prisma write it.
+// Package database opens the database of qserver relay, given the URL that an application already has.
 // The server's other packages do not import it, because the drivers take long to compile.
 package database
 

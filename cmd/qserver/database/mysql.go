@@ -25,7 +25,10 @@ func mysqlConfig(u url) (*mysql.Config, error) {
 	if len(u.hosts) > 1 {
 		return nil, invalid("expected one host for MySQL")
 	}
-	name, socket := cmp.Or(u.hosts[0].name, "localhost"), cmp.Or(u.options["unix_socket"], u.options["socket"])
+	name, socket := cmp.Or(u.hosts[0].name, "localhost"), cmp.Or(u.options["unix_socket"], u.options["socketPath"], u.options["socket"])
+	if inner, ok := strings.CutPrefix(socket, "("); ok { // as Prisma allows
+		socket = strings.TrimSuffix(inner, ")")
+	}
 	if strings.HasPrefix(name, "/") {
 		name, socket = "localhost", cmp.Or(socket, name)
 	}

@@ -1,10 +1,13 @@
 package database
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json/v2"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -34,6 +37,14 @@ var mysqlModes = map[string]string{
 	"DISABLE": disabled, "PREFER": preferred, "REQUIRE": required, "VERIFY_FULL": verifyIdentity,
 }
 
+// mysqlChoices lists the options that select a mode by name: Prisma's, and that of Go's driver.
+var mysqlChoices = map[string]map[string]string{
+	"sslaccept": {"strict": verifyIdentity, "accept_invalid_certs": required},
+	"tls": {
+		"true": verifyIdentity, "1": verifyIdentity, "skip-verify": required, "preferred": preferred, "false": disabled, "0": disabled,
+	},
+}
+
 type mysqlTLS struct{ mode, ca, caPath, cert, key string }
 
 // parseMySQLTLS accepts each framework's spelling of an option: ssl-ca, ssl_ca or sslca.
@@ -51,10 +62,39 @@ func parseMySQLTLS(options map[string]string) (mysqlTLS, error) {
 		return value
 	}
 
+	// Node's drivers verify the server if ssl is all that the URL says about TLS.
+	sslAlone := true
+	for name := range given {
+		sslAlone = sslAlone && (name == "ssl" || !tlsOption.MatchString(name))
+	}
+
 	t := mysqlTLS{preferred, take("sslca", ""), take("sslcapath", ""), take("sslcert", ""), take("sslkey", "")}
+	if t.ca+t.caPath+t.key == "" && lacksKey(t.cert) { // Prisma's sslcert is the CA
+		t.ca, t.cert = t.cert, ""
+	}
 	if t.ca+t.caPath+t.cert+t.key+take("sslcipher", "") != "" { // Go selects the cipher itself
 		t.mode = required
 	}
+
+	var chosen []string
+	if strings.HasPrefix(given["ssl"], "{") {
+		mode, err := parseMySQL2(take("ssl", ""))
+		if err != nil {
+			return t, err
+		}
+		chosen = append(chosen, mode)
+	}
+	for name, modes := range mysqlChoices {
+		if value := take(name, ""); value != "" {
+			mode, ok := modes[strings.ToLower(value)]
+			if !ok {
+				return t, invalid("expected one of %s for %s; see also ssl-mode and ssl-ca",
+					strings.Join(slices.Sorted(maps.Keys(modes)), ", "), name)
+			}
+			chosen = append(chosen, mode)
+		}
+	}
+
 	switched := disabled
 	for _, option := range mysqlSwitches {
 		if value := strings.ToLower(take(option.name, "false")); slices.Contains([]string{"true", "1", "yes", "on"}, value) {
@@ -63,15 +103,21 @@ func parseMySQLTLS(options map[string]string) (mysqlTLS, error) {
 			return t, invalid("expected true or false for %s; see also ssl-mode", option.name)
 		}
 	}
-	if t.mode == required && t.ca+t.caPath != "" {
+	switch {
+	case len(chosen) > 0:
+		switched = slices.MaxFunc(append(chosen, switched), compareStrength)
+		t.mode = switched
+	case t.mode == required && t.ca+t.caPath != "":
 		t.mode = verifyCA
+	case t.mode == required && sslAlone:
+		t.mode = verifyIdentity
 	}
 
 	spelling := strings.ReplaceAll(strings.ToUpper(take("sslmode", t.mode)), "-", "_")
 	if t.mode = mysqlModes[strings.TrimPrefix(spelling, "SSL_MODE_")]; t.mode == "" {
 		return t, invalid("expected an ssl-mode among DISABLED, PREFERRED, REQUIRED, VERIFY_CA and VERIFY_IDENTITY")
 	}
-	if slices.Index(mysqlStrength, switched) > slices.Index(mysqlStrength, t.mode) { // of two options, the stricter holds
+	if compareStrength(switched, t.mode) > 0 { // of two options, the stricter holds
 		t.mode = switched
 	}
 	for name := range given {
@@ -80,6 +126,32 @@ func parseMySQLTLS(options map[string]string) (mysqlTLS, error) {
 		}
 	}
 	return t, nil
+}
+
+func compareStrength(a, b string) int {
+	return slices.Index(mysqlStrength, a) - slices.Index(mysqlStrength, b)
+}
+
+// parseMySQL2 returns the mode for the JSON object that Node's mysql2 takes as ssl.
+func parseMySQL2(object string) (string, error) {
+	options := struct {
+		RejectUnauthorized *bool `json:"rejectUnauthorized"`
+		VerifyIdentity     bool  `json:"verifyIdentity"`
+	}{}
+	if json.Unmarshal([]byte(object), &options, json.RejectUnknownMembers(true)) != nil {
+		return "", invalid("expected only rejectUnauthorized and verifyIdentity in ssl; see also ssl-mode and ssl-ca")
+	}
+
+	if options.RejectUnauthorized == nil || *options.RejectUnauthorized || options.VerifyIdentity {
+		return verifyIdentity, nil
+	}
+	return required, nil
+}
+
+// lacksKey reports whether the file can be read, and has no private key.
+func lacksKey(file string) bool {
+	pem, err := os.ReadFile(file)
+	return err == nil && !bytes.Contains(pem, []byte("PRIVATE KEY"))
 }
 
 // config returns nil if TLS is disabled.

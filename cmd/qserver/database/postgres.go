@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 
@@ -28,9 +30,14 @@ func openPostgres(u url) (*sql.DB, error) {
 }
 
 func postgresConfig(u url) (*pgx.ConnConfig, error) {
+	settings := postgresSettings(u)
+	if err := translateTLS(settings); err != nil {
+		return nil, err
+	}
+
 	var text strings.Builder
 	quote := strings.NewReplacer(`\`, `\\`, `'`, `\'`)
-	for name, value := range postgresSettings(u) {
+	for name, value := range settings {
 		if strings.ContainsAny(name, "= \t\r\n\v\f") {
 			return nil, invalid("an option's name has a space or =")
 		}
@@ -83,11 +90,44 @@ func postgresSettings(u url) map[string]string {
 			settings[name] = value
 		}
 	}
-
-	if mode := settings["ssl"]; mode != "" { // asyncpg's name
-		switched := map[string]string{"true": "require", "false": "disable"}[strings.ToLower(mode)]
-		settings["sslmode"] = cmp.Or(settings["sslmode"], switched, mode)
-		delete(settings, "ssl")
-	}
 	return settings
+}
+
+// translateTLS replaces the options of Prisma, node-postgres and asyncpg with libpq's.
+func translateTLS(settings map[string]string) error {
+	ssl, accept := settings["ssl"], settings["sslaccept"]
+	delete(settings, "ssl")
+	delete(settings, "sslaccept")
+	if accept != "" && accept != "strict" && accept != "accept_invalid_certs" {
+		return invalid("expected strict or accept_invalid_certs for sslaccept")
+	}
+
+	switched := map[string]string{"true": "verify-full", "1": "verify-full", "false": "disable", "0": "disable"}
+	mode := cmp.Or(settings["sslmode"], switched[strings.ToLower(ssl)], ssl)
+
+	// Prisma's sslcert is the CA. In libpq, it is the client's certificate, whose key may also be named outside the URL.
+	otherFiles := settings["sslkey"] + settings["sslrootcert"] + settings["service"] + os.Getenv("PGSSLKEY") + os.Getenv("PGSERVICE")
+	if otherFiles == "" && lacksKey(settings["sslcert"]) && (accept != "" || !hasDefaultKey()) {
+		settings["sslrootcert"], settings["sslcert"] = settings["sslcert"], ""
+	}
+
+	switch inEffect := cmp.Or(mode, os.Getenv("PGSSLMODE")); {
+	case accept == "strict" && mode != "disable":
+		mode = "verify-full"
+	case mode == "no-verify":
+		mode, settings["sslrootcert"] = "require", ""
+	case accept == "accept_invalid_certs" && !strings.HasPrefix(inEffect, "verify-"):
+		settings["sslrootcert"] = "" // with a CA, require would verify
+	case inEffect == "" && settings["sslrootcert"] != "" && settings["service"]+os.Getenv("PGSERVICE") == "":
+		mode = "verify-ca" // the driver's default would ignore the CA
+	}
+	settings["sslmode"] = mode
+	return nil
+}
+
+// hasDefaultKey reports whether the user has the file in which libpq looks for a client's key.
+func hasDefaultKey() bool {
+	home, _ := os.UserHomeDir()
+	_, err := os.Stat(filepath.Join(home, ".postgresql", "postgresql.key"))
+	return err == nil
 }

@@ -19,7 +19,7 @@ const (
 var kinds = map[string]string{
 	"postgres": postgresKind, "postgresql": postgresKind, "postgis": postgresKind, "pgsql": postgresKind, "psql": postgresKind,
 	"mysql": mysqlKind, "mysql2": mysqlKind, "mysqlgis": mysqlKind, "mariadb": mysqlKind, "trilogy": mysqlKind,
-	"sqlite": sqliteKind, "sqlite3": sqliteKind, "spatialite": sqliteKind,
+	"sqlite": sqliteKind, "sqlite3": sqliteKind, "spatialite": sqliteKind, "file": sqliteKind,
 }
 
 // Package net/url refuses several hosts, a socket's path as the host, and many passwords that the frameworks accept.
@@ -28,10 +28,16 @@ var (
 	hostPattern   = regexp.MustCompile(`^(?:\[(.+)\]|([^:]*))(?::(\d{0,5}))?$`)
 	escapePattern = regexp.MustCompile(`%[[:xdigit:]]{2}`)
 
+	// goMySQLPattern matches the form of Go's MySQL driver, before which golang-migrate puts a scheme.
+	goMySQLPattern = regexp.MustCompile(`^(mysql://)?(?:(.*)@)?(?:tcp\(([^()/@?]*)\)|unix\((/[^()@]*)\))(/.*)$`)
+
 	tlsOption = regexp.MustCompile(`(?i)ssl|tls`) // is never ignored, however it is spelled
 )
 
 var errUnescaped = invalid("check the port, and write any /, ? or @ in the password or a name as %%2F, %%3F or %%40")
+
+var errIdentity = invalid("sslidentity is not supported: convert its file with openssl pkcs12 -nodes, " +
+	"and give the result as sslcert and sslkey, and the CA as sslrootcert (PostgreSQL) or ssl-ca (MySQL)")
 
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("invalid database URL: "+format, args...)
@@ -53,7 +59,7 @@ func parseURL(text string) (url, error) {
 	if text = strings.TrimSpace(text); text == "" {
 		return url{}, errors.New("no database: set DATABASE_URL or -database")
 	}
-	match := urlPattern.FindStringSubmatch(text)
+	match := urlPattern.FindStringSubmatch(fromGoMySQL(text))
 	if match == nil || kinds[strings.ToLower(match[1])] == "" {
 		return url{}, invalid("expected one that starts with postgresql://, mysql:// or sqlite://")
 	}
@@ -65,9 +71,23 @@ func parseURL(text string) (url, error) {
 	return parseServerURL(scheme, rest, query)
 }
 
+// fromGoMySQL rewrites user:password@tcp(host)/database as a URL. It returns any other text unchanged.
+func fromGoMySQL(text string) string {
+	match := goMySQLPattern.FindStringSubmatch(text)
+	if match == nil {
+		return text
+	}
+
+	scheme, login, address, socket, rest := match[1], match[2], match[3], match[4], match[5]
+	if scheme == "" { // the driver takes the login literally
+		login = strings.NewReplacer("%", "%25", "/", "%2F", "?", "%3F").Replace(login)
+	}
+	return "mysql://" + login + "@" + address + neturl.PathEscape(socket) + rest
+}
+
 func parseFileURL(scheme, rest string) (url, error) {
 	path, hasSlashes := strings.CutPrefix(rest, "//")
-	if hasSlashes && scheme != "sqlite3" { // three slashes start an absolute path only in Rails
+	if hasSlashes && scheme != "sqlite3" && scheme != "file" { // in Django's URLs, an absolute path needs four slashes
 		path = strings.TrimPrefix(path, "/")
 	}
 
@@ -110,6 +130,8 @@ func parseServerURL(scheme, rest, query string) (url, error) {
 		}
 		switch key, value = unescape(key), unescape(value); key {
 		case "":
+		case "sslidentity": // Prisma's PKCS #12 file, whose usual ciphers Go lacks
+			return url{}, errIdentity
 		case "user":
 			u.user = value
 		case "password":
