@@ -64,8 +64,8 @@ func TestFullBatchMemoryNamesTheLargestQueue(t *testing.T) {
 			opened++
 		}
 		s.must(s.worker.Commit())
-		s.want("POST messages", `{"callback": "next"}`, 503, `"out of memory: too many unfinished batches`)
-		s.want("POST messages", `{"join": "bystander"}`, 200)
+		s.want("POST messages", `{"body": "", "callback": "next"}`, 503, `"out of memory: too many unfinished batches`)
+		s.want("POST messages", `{"body": "", "join": "bystander"}`, 200)
 
 		time.Sleep(30 * time.Second)
 		s.wantText(s.summaryAs("count=*"), `"kind":"batch_memory"`, `"queue":"hog"`, `"refused":2`,
@@ -108,7 +108,7 @@ func TestWaitingCallbacksAreAProblem(t *testing.T) {
 func TestBatchFilterHidesForeignBatches(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		handler := api.New(api.Options{Store: s.store})
-		s.askAs(handler, "all=*", "POST queues/mine/messages", `{}`)
+		s.askAs(handler, "all=*", "POST queues/mine/messages", `{"body": ""}`)
 		s.openBatch("first", 0)
 
 		probe := func(permissions string) (responses []string) {
@@ -130,19 +130,19 @@ func TestBatchFilterHidesForeignBatches(t *testing.T) {
 
 		const count = "GET queues/mine/count?batch=q:secret"
 		s.wantText(s.askAs(handler, "see=mine", count, ""), `"count":0`)
-		s.askAs(handler, "all=*", "POST queues/mine/messages", `{"join": "q:secret"}`)
+		s.askAs(handler, "all=*", "POST queues/mine/messages", `{"body": "", "join": "q:secret"}`)
 		s.wantText(s.askAs(handler, "see=mine", count, ""), `"count":1`)
 	})
 }
 
 func TestActivationOfAFormatIsAudited(t *testing.T) {
 	for _, c := range []struct{ permissions, request, body, feature string }{
-		{"put=q", "POST queues/q/messages", `{"callback": "b", "dedup": "d"}`, "a batch"},
+		{"put=q", "POST queues/q/messages", `{"body": "", "callback": "b", "dedup": "d"}`, "a batch"},
 		{"maintain=q", "PATCH queues/q/settings", `{"group_rate": 5}`, "group_rate"},
 	} {
 		runScenario(t, func(s *scenario) {
 			handler := api.New(api.Options{Store: s.store})
-			s.wantText(s.askAs(handler, "put=q", "POST queues/q/messages", `{"callback": "a b"}`), "400")
+			s.wantText(s.askAs(handler, "put=q", "POST queues/q/messages", `{"body": "", "callback": "a b"}`), "400")
 			for range 2 {
 				s.wantText(s.askAs(handler, c.permissions, c.request, c.body), "200")
 			}

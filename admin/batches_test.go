@@ -22,7 +22,7 @@ func (s *scenario) openBatch(name string, members int) uint64 {
 	s.Helper()
 	s.want("POST messages", `{"body": "finish", "callback": "`+name+`"}`, 200, `{"ids":[0]}`)
 	for range members {
-		s.want("POST messages", `{"join": "`+name+`"}`, 200)
+		s.want("POST messages", `{"body": "", "join": "`+name+`"}`, 200)
 	}
 
 	id, _ := s.store.BatchID(storage.BatchName{Queue: "q", Name: name})
@@ -44,7 +44,7 @@ func TestBatchSaysWhatItWaitsFor(t *testing.T) {
 		s.want("POST batches/b/close", "", 200)
 
 		s.want("POST take", "", 200, `"batch":"q:b"`)
-		s.want("POST messages", `{"join": "q:b", "retry": true}`, 200)
+		s.want("POST messages", `{"body": "", "join": "q:b", "retry": true}`, 200)
 		s.want("POST take", "", 200)
 		s.want("POST pause", `{"what": "enqueue"}`, 200)
 		s.want("POST ack", firstTwoReceipts, 200, `"acked":2`)
@@ -63,14 +63,14 @@ func TestBatchSaysWhatItWaitsFor(t *testing.T) {
 
 func TestBatchRefusals(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.want("POST messages", `{}`, 200)
+		s.want("POST messages", `{"body": ""}`, 200)
 		s.want("POST actions", `{"do": "delete", "filter": {"batch": "7"}}`, 400, "none has been opened")
 
 		s.openBatch("b", 1)
 		for _, body := range []string{
-			`{"callback": ""}`, `{"callback": "other:c"}`, `{"callback": "c", "join": "b"}`, `{"idle": "1h"}`,
-			`{"callback": "c", "delay": "1h"}`, `{"callback": "c", "key": "k"}`, `{"callback": "c", "ttl": "1h"}`,
-			`{"join": ""}`, `{"join": "q:"}`, `{"join": "b", "key": "k"}`, `{"retry": true}`,
+			`{"body": "", "callback": ""}`, `{"body": "", "callback": "other:c"}`, `{"body": "", "callback": "c", "join": "b"}`, `{"body": "", "idle": "1h"}`,
+			`{"body": "", "callback": "c", "delay": "1h"}`, `{"body": "", "callback": "c", "key": "k"}`, `{"body": "", "callback": "c", "ttl": "1h"}`,
+			`{"body": "", "join": ""}`, `{"body": "", "join": "q:"}`, `{"body": "", "join": "b", "key": "k"}`, `{"body": "", "retry": true}`,
 		} {
 			s.want("POST messages", body, 400, `"applied":"no"`)
 		}
@@ -90,8 +90,8 @@ func TestBatchRefusals(t *testing.T) {
 		s.want("POST actions", `{"do": "purge", "filter": {"batch": "q:b"}}`, 400)
 		s.want("GET count?batch=q:typo", "", 404)
 
-		s.want("POST messages", `{"callback": "b"}`, 409, `"code":"batch_exists","applied":"no"`)
-		s.want("POST messages", `{"join": "typo"}`, 409, `"code":"no_batch","applied":"no"`, "q:typo")
+		s.want("POST messages", `{"body": "", "callback": "b"}`, 409, `"code":"batch_exists","applied":"no"`)
+		s.want("POST messages", `{"body": "", "join": "typo"}`, 409, `"code":"no_batch","applied":"no"`, "q:typo")
 		s.want("POST batches/b/abort", "", 200)
 		s.want("POST batches/b/close", "", 409, `"code":"batch_aborted","applied":"no"`)
 		s.want("DELETE batches/b", "", 200)
@@ -146,8 +146,8 @@ func TestBatchPermissions(t *testing.T) {
 		handler := api.New(api.Options{Store: s.store})
 
 		for _, c := range []struct{ permissions, request, body, has, lacks string }{
-			{"put=rows", "POST queues/rows/messages", `{"join": "q:b"}`, `"permission":"put"`, "ids"},
-			{"put=rows,q", "POST queues/rows/messages", `{"join": "q:b"}`, "ids", "error"},
+			{"put=rows", "POST queues/rows/messages", `{"body": "", "join": "q:b"}`, `"permission":"put"`, "ids"},
+			{"put=rows,q", "POST queues/rows/messages", `{"body": "", "join": "q:b"}`, "ids", "error"},
 			{"put=rows", "POST queues/rows/batches/q:b/close", "", `"invalid"`, `"id"`},
 			{"put=q", "GET queues/q/batches/b", "", `"pending":1`, "rows"},
 			{"put=rows", "POST queues/q/batches/b/cancel", "", `"applied":"no"`, "in part"},
@@ -160,7 +160,7 @@ func TestBatchPermissions(t *testing.T) {
 			{"count=q", fmt.Sprint("GET batches?limit=1&after=", first), "", "q:c", "next"},
 			{"put=q", "POST queues/q/batches/b/cancel", "", `members in rows","code":"forbidden","applied":"partly"`, `"id"`},
 			{"put=q", "GET queues/q/batches/b", "", `"state":"aborted","canceled":true,"total":1,"pending":1`, "error"},
-			{"put=q", "POST queues/q/messages", `{"join": "b"}`, `"code":"batch_aborted"`, "ids"},
+			{"put=q", "POST queues/q/messages", `{"body": "", "join": "b"}`, `"code":"batch_aborted"`, "ids"},
 			{"put=q", "POST queues/q/batches/b/cancel?id=999", "", "now has the ID", "in part"},
 			{"put=q take=rows", "POST queues/q/batches/b/cancel", "", fmt.Sprintf(`{"id":%d,"pending":1}`, first), "error"},
 		} {
@@ -181,7 +181,7 @@ func TestBatchPermissions(t *testing.T) {
 func TestCanceledBatchShowsItsRunningMember(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.openBatch("b", 0)
-		s.want("POST messages", `{"join": "b"}`, 200, "ids")
+		s.want("POST messages", `{"body": "", "join": "b"}`, 200, "ids")
 		member := s.take(storage.ReserveOptions{})
 		s.want("POST batches/b/cancel", "", 200, `"pending":1`)
 		s.want("GET batches/b", "", 200, `"stopping":1`)

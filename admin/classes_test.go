@@ -166,7 +166,7 @@ func TestJobSelectors(t *testing.T) {
 		if s.get("audit?filter=App%5CMail", &log); len(log.Audit) != 1 || log.Audit[0].Text != `1 ready of class "App\Mail" matching a search` {
 			s.Errorf("audit log: %+v", log.Audit)
 		}
-		s.want("POST messages?class=tag", `{}`, 200)
+		s.want("POST messages?class=tag", `{"body": ""}`, 200)
 	})
 }
 

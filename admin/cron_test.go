@@ -46,7 +46,7 @@ func TestCron(t *testing.T) {
 		{"POST", cron + "/daily/stop", "", 404, `{"error":"no such endpoint.*"}`},
 		{"PUT", cron + "/daily", `{"queue":"mail","line":"0 6 * * *`, 400, `{"error":"invalid body: unexpected EOF"}`},
 		{"PUT", cron + "/daily", `{"queue":"mail","lines":"0 6 * * *"}`, 400, `{"error":"invalid body: json: unknown field \\"lines\\""}`},
-		{"PUT", cron + "/daily", `{"queue":"mail","line":"0 25 * * *"}`, 400, `{"error":"invalid recurring job: .*"}`},
+		{"PUT", cron + "/daily", `{"queue":"mail","line":"0 25 * * *", "body": ""}`, 400, `{"error":"invalid recurring job: .*"}`},
 		{"PUT", cron + "/daily", `{"name":"weekly","queue":"mail","queue_escaped":"mail","line":"@weekly"}`, 400, `{"error":"the name in the body does not match the name in the URL"}`},
 		{"PUT", cron + "/daily", `{"queue":"mail","line":"@weekly","missed":"never"}`, 400, `{"error":"missed must be once or skip"}`},
 		{"PUT", cron + "/daily", `{"queue":"mail","line":"@weekly","ttl_ms":9223372036854775807}`, 400, `{"error":"ttl_ms must be 0 to 100 years"}`},

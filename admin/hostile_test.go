@@ -204,7 +204,7 @@ func TestOddRequests(t *testing.T) {
 		{"PATCH /api/v1/queues/mail/settings", `{"rate": 1e999}`, 400},
 		{"PATCH /api/v1/queues/mail/settings", `{"rate": "NaN"}`, 400},
 		{"PATCH /api/v1/queues/mail/settings", `{"rate": ` + deep + `}`, 400},
-		{"PUT /api/v1/cron/a%0Ab", `{"queue": "mail", "line": "@daily"}`, 400},
+		{"PUT /api/v1/cron/a%0Ab", `{"queue": "mail", "line": "@daily", "body": ""}`, 400},
 		{"GET /api/v1/events", "a body that may never come", 400},
 	} {
 		if w := as(t, s, "", tt.request, tt.body); w.Code != tt.code {
@@ -232,14 +232,14 @@ func TestWhatFewRightsTell(t *testing.T) {
 	s := &admin.Server{Accounts: users{"shop": "all=mail.*", "boss": "all=*"}}
 	s.Attach(openStore(t))
 	as(t, s, "boss", "POST /api/v1/queues/hidden/messages", `{"body": "x"}`)
-	as(t, s, "boss", "PUT /api/v1/cron/daily", `{"queue": "hidden", "line": "@daily"}`)
+	as(t, s, "boss", "PUT /api/v1/cron/daily", `{"queue": "hidden", "line": "@daily", "body": ""}`)
 	_, id, _ := strings.Cut(as(t, s, "boss", "POST /api/v1/queues/hidden/actions", `{"do": "delete"}`).Body.String(), `"id":"`)
 	id, _, _ = strings.Cut(id, `"`)
 	for _, request := range []string{"GET /api/v1/cron/daily", "POST /api/v1/cron/daily/run", "DELETE /api/v1/cron/daily", "PUT /api/v1/cron/daily",
 		"GET /api/v1/actions/" + id, "DELETE /api/v1/actions/" + id} {
 		body := ""
 		if strings.HasPrefix(request, "PUT") {
-			body = `{"queue": "mail.new", "line": "@daily"}`
+			body = `{"queue": "mail.new", "line": "@daily", "body": ""}`
 		}
 		w := as(t, s, "shop", request, body)
 		if w.Code != 403 || strings.Contains(w.Body.String(), "hidden") {

@@ -100,9 +100,9 @@ func TestRights(t *testing.T) {
 		{"POST /api/v1/queues/mail.new/actions", `{"do": "purge"}`, "x---222-"},
 		{"POST /api/v1/queues/mail.new/actions", `{"do": "move", "state": "ready", "to": "mail.old"}`, "x---222-"},
 		{"POST /api/v1/queues/mail.new/actions", `{"do": "move", "state": "ready", "to": "thumbs"}`, "x----22-"},
-		{"PUT /api/v1/cron/daily", `{"queue": "mail.new", "line": "@daily"}`, "x---222-"},
-		{"PUT /api/v1/cron/other", `{"queue": "thumbs", "line": "@daily"}`, "x----22-"},
-		{"PUT /api/v1/cron/other", `{"queue": "mail.new", "line": "@daily"}`, "x----22-"}, // until the boss has changed it, it is of queue thumbs
+		{"PUT /api/v1/cron/daily", `{"queue": "mail.new", "line": "@daily", "body": ""}`, "x---222-"},
+		{"PUT /api/v1/cron/other", `{"queue": "thumbs", "line": "@daily", "body": ""}`, "x----22-"},
+		{"PUT /api/v1/cron/other", `{"queue": "mail.new", "line": "@daily", "body": ""}`, "x----22-"}, // until the boss has changed it, it is of queue thumbs
 		{"GET /api/v1/cron/daily", "", "x2-2222-"},
 		{"POST /api/v1/cron/other/run", "", "x---222-"},
 		{"DELETE /api/v1/cron/other", "", "x---244-"},
@@ -156,7 +156,7 @@ func TestLists(t *testing.T) {
 	for _, queue := range []string{"mail.new", "secret"} {
 		as("boss", "POST /api/v1/queues/"+queue+"/messages", `{"body": "x"}`)
 		as("boss", "PATCH /api/v1/queues/"+queue+"/settings", `{"lease": "1m"}`)
-		as("boss", "PUT /api/v1/cron/"+queue+"-daily", `{"queue": "`+queue+`", "line": "@daily"}`)
+		as("boss", "PUT /api/v1/cron/"+queue+"-daily", `{"queue": "`+queue+`", "line": "@daily", "body": ""}`)
 		as("boss", "POST /api/v1/queues/"+queue+"/take", `{}`)
 	}
 	for _, target := range []string{"/queues", "/queues?sort=ready", "/settings", "/errors", "/actions", "/cron", "/workers", "/summary"} {

@@ -27,11 +27,11 @@ func (s *scenario) want(request, body string, status int, parts ...string) {
 func TestOperatorFindsAndRemovesAGroup(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		for range 2 {
-			s.call("POST", "messages", `{"group": "<b>注文/7", "group_limit": "ordered"}`)
+			s.call("POST", "messages", `{"body": "", "group": "<b>注文/7", "group_limit": "ordered"}`)
 		}
 		s.fail(1, "HTTP 503", time.Hour)
 		for range 5 {
-			s.call("POST", "messages", `{"group": "flood", "group_limit": 1}`)
+			s.call("POST", "messages", `{"body": "", "group": "flood", "group_limit": 1}`)
 		}
 		s.want("POST take", `{"count": 2}`, 200, `"id":3,`, `"group":"flood","group_limit":"1"`)
 		s.want("GET groups", "", 200, `{"groups":[{"group":"flood","group_limit":"1","ready":4,"reserved":1,"full":true},`,
@@ -55,16 +55,16 @@ func TestOperatorFindsAndRemovesAGroup(t *testing.T) {
 
 func TestBadGroupsAreRefused(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.call("POST", "messages", `{}`)
+		s.call("POST", "messages", `{"body": ""}`)
 		const badName = "group: expected 1 to 128 bytes of UTF-8"
 		for body, want := range map[string]string{
-			`{"group": ""}`:                       badName,
-			fmt.Sprintf(`{"group": "%0129d"}`, 0): badName,
-			`{"group": 7}`:                        "expected a string",
-			`{"group_limit": 3}`:                  "group_limit needs a group",
-			`{"group": "a", "group_limit": 0}`:    "group_limit: expected a number from 1",
-			`{"group": "a", "group_limit": [1]}`:  "group_limit: expected a number from 1",
-			`{"group": "a", "priority": 65536}`:   "at most 65535",
+			`{"group": ""}`:                                 badName,
+			fmt.Sprintf(`{"group": "%0129d"}`, 0):           badName,
+			`{"group": 7}`:                                  "expected a string",
+			`{"body": "", "group_limit": 3}`:                "group_limit needs a group",
+			`{"group": "a", "group_limit": 0}`:              "group_limit: expected a number from 1",
+			`{"group": "a", "group_limit": [1]}`:            "group_limit: expected a number from 1",
+			`{"body": "", "group": "a", "priority": 65536}`: "at most 65535",
 		} {
 			s.want("POST messages", body, 400, want)
 		}
@@ -84,7 +84,7 @@ func TestStuckQueueBlamesItsGroups(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.succeed(50)
 		for range 2 {
-			s.call("POST", "messages", `{"group": "a", "group_limit": "ordered"}`)
+			s.call("POST", "messages", `{"body": "", "group": "a", "group_limit": "ordered"}`)
 		}
 		s.fail(1, "boom", time.Hour)
 		time.Sleep(20 * time.Minute)
@@ -100,7 +100,7 @@ func TestRestingGroupsAreNoProblem(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.want("PATCH settings", `{"group_rate": 0.001}`, 200, `"group_rate":{"value":0.001,"from":"queue"}`)
 		for range 2 {
-			s.call("POST", "messages", `{"group": "a"}`)
+			s.call("POST", "messages", `{"body": "", "group": "a"}`)
 		}
 		s.succeed(1)
 
@@ -145,7 +145,7 @@ func TestRestsDoNotHideStuckWorkers(t *testing.T) {
 				s.succeed(50)
 				s.call("PATCH", "settings", `{"group_rate": `+test.rate+`}`)
 				for range 10 {
-					s.call("POST", "messages", `{"group": "a"}`)
+					s.call("POST", "messages", `{"body": "", "group": "a"}`)
 				}
 
 				for i := range test.takes {
@@ -177,7 +177,7 @@ func TestHeldGroupInAWorkingQueue(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.succeed(50)
 		for range 2 {
-			s.call("POST", "messages", `{"group": "a", "group_limit": "ordered"}`)
+			s.call("POST", "messages", `{"body": "", "group": "a", "group_limit": "ordered"}`)
 		}
 		s.fail(1, "boom", time.Hour)
 		for _, want := range []string{"", "held"} {
@@ -199,13 +199,13 @@ func TestJobKeys(t *testing.T) {
 		s.want("GET messages/1", "", 200, `"key":"a/b"`)
 		s.want("POST take", `{"count": 2}`, 200, `"key":"a/b"`, `"body":"third"`)
 		s.want("DELETE keys?key=a%2Fb", "", 404, "no waiting message")
-		s.want("POST messages", `{"key": "a/b", "delay": "1h"}`, 200, `{"ids":[2]}`)
+		s.want("POST messages", `{"body": "", "key": "a/b", "delay": "1h"}`, 200, `{"ids":[2]}`)
 		s.want("GET keys?key=a%2Fb", "", 200, `{"id":2,"state":"delayed","deliveries":0,"due":"2000-01-01T01:00:00Z"}`)
 		s.want("DELETE keys?key=a%2Fb", "", 200, `{"canceled":1}`)
 		s.want("GET keys?key=a%2Fb", "", 200, `{"id":1,"state":"reserved","deliveries":0}`)
 
 		s.call("POST", "pause", `{"what": "enqueue"}`)
-		s.want("POST messages", `{"key": "new", "unique": true}`, 409, "paused")
+		s.want("POST messages", `{"body": "", "key": "new", "unique": true}`, 409, "paused")
 		s.want("POST messages", `{"unique": true}`, 400, "unique needs a key")
 		for request, body := range map[string]string{"POST messages": `{"key": ""}`, "GET keys": "", "DELETE keys": "", "DELETE keys?key=%FF": ""} {
 			s.want(request, body, 400, "key: expected 1 to 128 bytes")

@@ -50,7 +50,8 @@ func TestTakeIsNoWorker(t *testing.T) {
 	s.Attach(st)
 	defer s.Close()
 	for _, ask := range []string{"messages", "messages", "take"} {
-		if w := askBody(t, s, "POST", "/api/v1/queues/mail/"+ask, "{}"); w.Code != 200 {
+		body := map[string]string{"messages": `{"body": ""}`, "take": "{}"}[ask]
+		if w := askBody(t, s, "POST", "/api/v1/queues/mail/"+ask, body); w.Code != 200 {
 			t.Fatalf("%s: got %d %s, want 200", ask, w.Code, w.Body)
 		}
 	}

@@ -52,7 +52,7 @@ func TestRequestsDoNotRescan(t *testing.T) {
 	s := &admin.Server{}
 	s.Attach(st)
 	defer s.Close()
-	for _, request := range []string{"POST queues/q1.0001/pause {}", "POST queues/q1.0004/resume {}", `PUT cron/job {"queue":"q","line":"@yearly"}`} {
+	for _, request := range []string{"POST queues/q1.0001/pause {}", "POST queues/q1.0004/resume {}", `PUT cron/job {"queue":"q","line":"@yearly","body":""}`} {
 		words := strings.Fields(request)
 		if w := askBody(t, s, words[0], "/api/v1/"+words[1], words[2]); w.Code != 200 {
 			t.Fatalf("%s: got %d %s, want 200", request, w.Code, w.Body)

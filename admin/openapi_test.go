@@ -204,7 +204,7 @@ func TestDescription(t *testing.T) {
 	}
 	ask(200, "PATCH /api/v1/queues/hooks/settings", `{"group_rate": 0.0001}`)
 	for _, key := range []string{"paid", "sent"} {
-		ask(200, "POST /api/v1/queues/hooks/messages", `{"group": "order7", "group_limit": "ordered", "key": "`+key+`"}`)
+		ask(200, "POST /api/v1/queues/hooks/messages", `{"body": "", "group": "order7", "group_limit": "ordered", "key": "`+key+`"}`)
 	}
 	receipt, _ = json.Marshal(ask(200, "POST /api/v1/queues/hooks/take", "")["messages"].([]any)[0].(map[string]any)["receipt"])
 	ask(200, "POST /api/v1/queues/hooks/fail", `{"receipts": [`+string(receipt)+`], "error": "HTTP 503", "delay": "1h"}`)
@@ -213,7 +213,7 @@ func TestDescription(t *testing.T) {
 	}
 	paid := ask(200, "GET /api/v1/queues/hooks/keys?key=paid", "")["id"]
 	ask(200, fmt.Sprint("GET /api/v1/queues/hooks/messages/", paid), "")
-	ask(409, "POST /api/v1/queues/hooks/messages", fmt.Sprintf(`{"key": "paid", "replaces": "%v-0"}`, paid))
+	ask(409, "POST /api/v1/queues/hooks/messages", fmt.Sprintf(`{"body": "", "key": "paid", "replaces": "%v-0"}`, paid))
 	ask(400, "DELETE /api/v1/queues/hooks/keys?key=paid&running=maybe", "")
 	ask(400, "DELETE /api/v1/queues/hooks/keys?key=paid", `{"running": true}`)
 	ask(404, fmt.Sprint("DELETE /api/v1/queues/hooks/running/", paid), "")
@@ -253,7 +253,7 @@ func TestDescription(t *testing.T) {
 	ask(202, "POST"+q+"/actions", `{"do": "purge"}`)
 
 	const imports = " /api/v1/queues/imports"
-	for _, body := range []string{`{"callback": "a", "idle": "1h"}`, `{"callback": "b"}`, `{"join": "imports:a"}`} {
+	for _, body := range []string{`{"body": "", "callback": "a", "idle": "1h"}`, `{"body": "", "callback": "b"}`, `{"body": "", "join": "imports:a"}`} {
 		ask(200, "POST"+imports+"/messages", body)
 	}
 	ask(200, "GET /api/v1/batches?limit=1&callbacks=true", "")
@@ -266,7 +266,7 @@ func TestDescription(t *testing.T) {
 	ask(200, "POST"+imports+"/batches/b/close", "")
 	ask(200, "POST"+imports+"/take", `{"lease": "1h", "wait": "30s"}`) // the callback
 	ask(200, "GET"+imports+"/messages?state=reserved", "")
-	ask(200, "POST"+imports+"/messages", `{"callback": "c"}`)
+	ask(200, "POST"+imports+"/messages", `{"body": "", "callback": "c"}`)
 	ask(200, "POST"+imports+"/pause", `{"what": "enqueue"}`) // keeps the batch unfinished
 	ask(200, "POST"+imports+"/batches/c/cancel", "")
 	ask(200, "GET"+imports+"/batches/c", "")

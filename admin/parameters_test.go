@@ -31,7 +31,7 @@ func TestMisplacedParameters(t *testing.T) {
 		{"POST" + q + "resume?force=true", `{"what": "both", "queue": "q", "group": null}`, ""},
 		{"POST" + q + "pause", `{"what": "enqueue", "until": "1h"}`, ""},
 		{"POST" + q + "resume", `{"what": "enqueue", "until": "1h"}`, ""},
-		{"PUT /api/v1/cron/j", `{"queue": "r", "line": "@yearly"}`, ""},
+		{"PUT /api/v1/cron/j", `{"queue": "r", "line": "@yearly", "body": ""}`, ""},
 		{"DELETE /api/v1/cron/j", `{"queue": "r", "line": "@yearly"}`, ""},
 		{"DELETE" + q + "keys?key=k", `{"key": "l"}`, "key"},
 		{"GET" + q + "messages?queue=q", "", ""},

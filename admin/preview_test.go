@@ -41,13 +41,13 @@ func TestSearchesReportMatchesAndUnreadBodies(t *testing.T) {
 
 func TestPreviewByIDsLimitsTheAction(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.call("POST", "messages", `{}`)
-		s.call("POST", "messages", `{"delay": "1s"}`)
+		s.call("POST", "messages", `{"body": ""}`)
+		s.call("POST", "messages", `{"body": "", "delay": "1s"}`)
 		var count apitypes.Count
 		s.get("queues/q/count?id=1,2,3&preview=true&select=true", &count)
 
 		time.Sleep(2 * time.Second)
-		s.call("POST", "messages", `{}`)
+		s.call("POST", "messages", `{"body": ""}`)
 		s.want("POST actions", `{"do": "delete", "state": "ready", "ids": [1,2,3], "selection": "`+count.Selection+`"}`, 202, `"left":1`)
 		s.want("GET count", "", 200, `{"count":2}`)
 	})
@@ -109,7 +109,7 @@ func (s heldPreview) PreviewMessages(ctx context.Context, _ []byte, _ storage.Me
 
 func TestPreviewProgressThroughFollower(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.call("POST", "messages", `{}`)
+		s.call("POST", "messages", `{"body": ""}`)
 		serve := func(server *admin.Server) http.RoundTripper {
 			port := pipes{make(chan net.Conn)}
 			go server.Serve(port)

@@ -142,7 +142,7 @@ func TestRevocationEndsRequests(t *testing.T) {
 				fmt.Fprint(stream, strings.Repeat(line, stored))
 				awaitQueue(t, store, user+".in", stored, 0)
 
-				as(t, leader, user, "POST /api/v1/queues/"+user+".out/messages", `{"delay": "1h"}`) // creates the queue
+				as(t, leader, user, "POST /api/v1/queues/"+user+".out/messages", `{"body": "", "delay": "1h"}`) // creates the queue
 				take = postInBackground(t, user, queues+user+".out/take", strings.NewReader(`{"wait": "30s"}`))
 				awaitQueue(t, store, user+".out", 0, 1)
 				return stream, enqueue, take
@@ -221,7 +221,7 @@ func TestRevocationDisconnectsStalledUpload(t *testing.T) {
 			defer conn.Close()
 
 			fmt.Fprintf(conn, "POST /api/v1/queues/q/messages HTTP/1.1\r\nHost: localhost\r\n"+
-				"Authorization: Basic %s\r\nContent-Type: %s\r\nContent-Length: 100\r\n\r\n{}\n",
+				"Authorization: Basic %s\r\nContent-Type: %s\r\nContent-Length: 100\r\n\r\n{\"body\": \"\"}\n",
 				base64.StdEncoding.EncodeToString([]byte("ann:pw")), tt.mediaType)
 			<-arrived
 			awaitQueue(t, store, "q", tt.stored, 0)

@@ -48,11 +48,11 @@ func TestConfirmedPurge(t *testing.T) {
 			}
 			return `{"do": "purge", "selection": "` + count.Selection + `"}`
 		}
-		s.call("POST", "messages", `{}`)
-		s.call("POST", "messages", `{"delay": "1h"}`)
+		s.call("POST", "messages", `{"body": ""}`)
+		s.call("POST", "messages", `{"body": "", "delay": "1h"}`)
 		s.want("POST take", "", 200)
 		purge := confirm()
-		s.call("POST", "messages", `{}`)
+		s.call("POST", "messages", `{"body": ""}`)
 		s.want("POST actions", purge, 202, `"do":"delete","state":"live"`, `"left":2`)
 		s.want("GET messages", "", 200, `"id":3,`)
 		s.want("POST actions", `{"do": "purge", "selection": "x"}`, 400, "expired")
@@ -62,8 +62,8 @@ func TestConfirmedPurge(t *testing.T) {
 
 func TestMoveChangesGroupLimit(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.call("POST", "messages", `{}`)
-		s.call("POST", "messages", `{"group": "a", "group_limit": 8}`)
+		s.call("POST", "messages", `{"body": ""}`)
+		s.call("POST", "messages", `{"body": "", "group": "a", "group_limit": 8}`)
 		for body, want := range map[string]string{
 			`"move", "state": "live", "to": "q", "group_limit": 0`:    "expected a number",
 			`"move", "state": "live", "to": "q"`:                      "live applies only",

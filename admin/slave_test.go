@@ -40,7 +40,7 @@ func TestSlaveReportsNothingMissing(t *testing.T) {
 		method, path := route.Methods[0], variables.Replace(route.Path)
 		body := bodies[path[strings.LastIndex(path, "/")+1:]]
 		if method == http.MethodPut {
-			body = `{"queue": "q", "line": "0 6 * * *"}`
+			body = `{"queue": "q", "line": "0 6 * * *", "body": ""}`
 		}
 		w := askBody(t, s, method, path, body, "Content-Type", "application/json")
 		if w.Code != http.StatusMisdirectedRequest || !strings.Contains(w.Body.String(), "master.test") {

@@ -102,7 +102,7 @@ func startAgingServer(t *testing.T) *agingServer {
 
 	s.call("PATCH /queues/steady/settings", `{"dead_ttl": "24h"}`)
 	s.call("PATCH /patterns/import.*/settings", `{"dead_ttl": "1s"}`)
-	s.call("PUT /cron/steady", `{"queue": "steady", "line": "0 12 * * *"}`)
+	s.call("PUT /cron/steady", `{"queue": "steady", "line": "0 12 * * *", "body": ""}`)
 	return s
 }
 
@@ -224,7 +224,7 @@ func (s *agingServer) runShortLivedQueue(n int) {
 func (s *agingServer) tidyUp(n int) {
 	path := "/queues/import." + lettersOf(n)
 	s.call("GET /summary", "")
-	s.call("POST "+path+"/messages", `{}`)
+	s.call("POST "+path+"/messages", `{"body": ""}`)
 	s.call("GET "+path+"/backlog", "")
 	s.call("GET "+path+"/count?state=ready&select=true", "")
 	for range 7 {

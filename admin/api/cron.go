@@ -22,6 +22,12 @@ const (
 
 type recurringJobJSON apitypes.RecurringJob
 
+// recurringJobRequest tells a missing body from an empty one.
+type recurringJobRequest struct {
+	recurringJobJSON
+	Body *string `json:"body"`
+}
+
 // recurringJobToJSON converts a recurring job to its JSON form, with times in the job's time zone.
 func recurringJobToJSON(job *storage.RecurringJob) recurringJobJSON {
 	zone := time.UTC
@@ -55,16 +61,16 @@ func recurringJobToJSON(job *storage.RecurringJob) recurringJobJSON {
 		result.Missed = "skip"
 	}
 
-	// A body that is not valid UTF-8 has no text, and is sent as base64.
+	// A body that is empty or not valid UTF-8 has no text, and is sent as base64.
 	result.Body = bodyText(job.Body)
 	if result.Body == "" {
-		result.Base64 = job.Body
+		result.Base64 = nonNil(job.Body)
 	}
 	return result
 }
 
 // toRecurringJob validates j and converts it into the store's form. name is the job's name from the URL.
-func (j *recurringJobJSON) toRecurringJob(name string) (storage.RecurringJob, error) {
+func (j *recurringJobRequest) toRecurringJob(name string) (storage.RecurringJob, error) {
 	queue, err := queueName(j.Queue, j.Escaped)
 	if err != nil {
 		return storage.RecurringJob{}, err
@@ -77,7 +83,7 @@ func (j *recurringJobJSON) toRecurringJob(name string) (storage.RecurringJob, er
 		Name:       name,
 		Queue:      queue,
 		Line:       j.Line,
-		Body:       []byte(j.Body),
+		Body:       j.Base64,
 		Flags:      j.Flags,
 		Priority:   storage.DefaultPriority,
 		TTL:        time.Duration(j.TTLMS) * time.Millisecond,
@@ -86,8 +92,8 @@ func (j *recurringJobJSON) toRecurringJob(name string) (storage.RecurringJob, er
 	if j.Priority != nil {
 		job.Priority = *j.Priority
 	}
-	if len(j.Base64) > 0 {
-		job.Body = j.Base64
+	if len(job.Body) == 0 && j.Body != nil {
+		job.Body = []byte(*j.Body)
 	}
 
 	spec, err := job.Spec()
@@ -98,18 +104,20 @@ func (j *recurringJobJSON) toRecurringJob(name string) (storage.RecurringJob, er
 }
 
 // validate checks that the fields of j are in range, and agree with each other and with the name from the URL.
-func (j *recurringJobJSON) validate(name string) error {
+func (j *recurringJobRequest) validate(name string) error {
 	knownMissed := j.Missed == "once" || j.Missed == "skip"
 
 	switch {
 	case j.Name != "" && j.Name != name:
 		return errors.New("the name in the body does not match the name in the URL")
-	case j.Body != "" && len(j.Base64) > 0:
+	case j.Body != nil && *j.Body != "" && len(j.Base64) > 0:
 		return errors.New("give body or body_base64, not both")
 	case j.TTLMS < 0 || j.TTLMS > hundredYears.Milliseconds():
 		return errors.New("ttl_ms must be 0 to 100 years")
 	case j.Missed != "" && !knownMissed:
 		return errors.New("missed must be once or skip")
+	case j.Body == nil && j.Base64 == nil && j.Queue != "": // qserver cron add of 2.0 omits both queue and an empty body
+		return errNoBody
 	}
 	return nil
 }
@@ -201,7 +209,7 @@ func recurringJobWithRunsToJSON(job *storage.RecurringJob, states runStates) rec
 // putJob creates or replaces a recurring job. The sender must be allowed to maintain both its old and its new queue. A
 // paused job stays paused unless the body says otherwise.
 func putJob(r *request) error {
-	var body recurringJobJSON
+	var body recurringJobRequest
 	if err := r.readJSON(maxRecurringJobBytes, &body); err != nil {
 		return err
 	}

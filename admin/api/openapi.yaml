@@ -958,7 +958,7 @@ components:
       type: object
       additionalProperties: false
       properties:
-        body: {type: string}
+        body: {type: string, description: "required unless body_base64 is given; may be empty, but not null"}
         body_base64: {type: string, description: "base64-encoded alternative to body"}
         flags: {type: integer}
         priority: {type: integer}
@@ -1606,7 +1606,7 @@ components:
         queue: {type: string}
         queue_escaped: {type: string, description: "percent-encoded queue name, for names with arbitrary bytes"}
         line: {type: string, description: "schedule in crontab syntax, such as 0 3 * * *"}
-        body: {type: string}
+        body: {type: string, description: "required unless body_base64 is given; may be empty, but not null"}
         body_base64: {type: string}
         flags: {type: integer}
         priority: {type: integer}

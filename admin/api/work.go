@@ -27,6 +27,9 @@ const (
 	hundredYears      = 100 * 365 * 24 * time.Hour
 )
 
+// A missing body is usually a producer's mistake, such as an undefined variable.
+var errNoBody = errors.New(`the message has no body: give body or body_base64, or "body": "" for an empty job`)
+
 type newMessage apitypes.NewMessage
 
 // toPutRequest validates m and converts it into the store's request. The TTL starts at now.
@@ -75,6 +78,9 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 
 	if m.Imported != nil {
 		err = m.copyImported(&req, now)
+	}
+	if err == nil && m.Body == nil && m.Base64 == nil {
+		err = badRequest{errNoBody}
 	}
 	return req, err
 }

@@ -82,7 +82,7 @@ func checkPages(t *testing.T, looks ...look) {
 		bury(t, s, "mail", "x", strings.NewReplacer("\r", "", "\n", "").Replace(body))
 	}
 	s.API(t, "POST queue/pause?name="+url.QueryEscape(hostileNames[1]), map[string]any{"reason": hostileBodies[0], "by": hostileNames[0]})
-	s.API(t, "PUT cron/"+url.PathEscape(hostileNames[0]), map[string]any{"queue": hostileNames[0], "line": "@daily"})
+	s.API(t, "PUT cron/"+url.PathEscape(hostileNames[0]), map[string]any{"queue": hostileNames[0], "line": "@daily", "body": ""})
 	s.API(t, "POST marks", map[string]any{"text": "<b>deploy</b>"})
 	paths = append(paths, "queue?name=mail&show=dead", "dead?name=mail&error="+url.QueryEscape(hostileBodies[0]))
 
@@ -262,7 +262,7 @@ func TestDashboardActions(t *testing.T) {
 	b.click("Done")
 	count("sms", "dead", 1)
 
-	s.API(t, "PUT cron/daily", map[string]any{"queue": "reports", "line": "@daily"})
+	s.API(t, "PUT cron/daily", map[string]any{"queue": "reports", "line": "@daily", "body": ""})
 	b.open("recurring")
 	b.click("Run now…")
 	b.click("Run")
@@ -508,7 +508,7 @@ func TestDashboardWithoutScripts(t *testing.T) {
 		s.API(t, "POST queue/messages?name="+url.QueryEscape(name), map[string]any{"body": hostileBodies[0]})
 	}
 	bury(t, s, "mail", "hello", "<b>no</b> such user\x1b\u009b\u061c")
-	s.API(t, "PUT cron/daily", map[string]any{"queue": "mail", "line": "@daily"})
+	s.API(t, "PUT cron/daily", map[string]any{"queue": "mail", "line": "@daily", "body": ""})
 	b := openBrowser(t, s)
 	b.as(look{"en", "light", false})
 	if _, err := chromedp.Call(b.ctx, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true}); err != nil {

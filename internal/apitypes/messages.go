@@ -231,7 +231,7 @@ type RecurringJob struct {
 	Escaped  string  `json:"queue_escaped,omitempty"` // the queue's name percent-encoded, so that it can contain any bytes
 	Line     string  `json:"line"`
 	Body     string  `json:"body,omitempty"`
-	Base64   []byte  `json:"body_base64,omitempty"` // instead of Body, if that would not be text
+	Base64   []byte  `json:"body_base64,omitzero"` // instead of Body, if that would be empty or not text
 	Flags    uint32  `json:"flags"`
 	Priority *uint32 `json:"priority"`         // nil: 1024, or the queue's setting
 	TTLMS    int64   `json:"ttl_ms"`           // 0: none, or the queue's setting

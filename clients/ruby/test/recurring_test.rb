@@ -15,7 +15,8 @@ class ScheduleTest < FilesCase
       cron = Fugit.parse(text)
       cron = Fugit.parse("#{cron.to_cron_s} Asia/Tokyo") unless cron.zone
       before = Time.now
-      coming = api("PUT", "cron/compared", { queue: queue, line: line(text) }).fetch("coming").first(5).map { |time| Time.iso8601(time) }
+      compared = api("PUT", "cron/compared", { queue: queue, line: line(text), body: "" })
+      coming = compared.fetch("coming").first(5).map { |time| Time.iso8601(time) }
       assert_includes cron.next_time(before - 1).to_t..cron.next_time(Time.now).to_t, coming.first, text
       assert_equal coming[0..-2].map { |time| cron.next_time(time).to_t }, coming.drop(1), text
       api("DELETE", "cron/compared")
