@@ -20,10 +20,8 @@ type Kind[T any] struct {
 	Name  string // 1 to 100 ASCII letters, digits and _.:-
 	Queue string // where Message sends its jobs; a Route takes them from any of the worker's queues
 
-	// Options, if set, derives each job's options from its parameters. It is a pointer so that kinds are comparable:
-	//
-	//	Options: new(func(mail Mail) qserver.JobOptions { return qserver.JobOptions{Group: mail.To} })
-	Options *func(params T) JobOptions
+	// Options, if set, derives each job's options from its parameters.
+	Options func(params T) JobOptions
 
 	// Timeout, if set, replaces the [Worker]'s.
 	Timeout time.Duration
@@ -85,7 +83,7 @@ func (k Kind[T]) options(params T) JobOptions {
 		return JobOptions{}
 	}
 
-	options := (*k.Options)(params)
+	options := k.Options(params)
 	if options.Key != "" {
 		options.Key = k.Name + ":" + options.Key
 	}

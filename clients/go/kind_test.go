@@ -169,9 +169,9 @@ func TestUnknownKindWaitsForAnHour(t *testing.T) {
 
 // userKind returns a kind whose group and key are its parameter.
 func userKind(name string, unique bool) Kind[string] {
-	return Kind[string]{Name: name, Queue: "kinds", Options: new(func(user string) JobOptions {
+	return Kind[string]{Name: name, Queue: "kinds", Options: func(user string) JobOptions {
 		return JobOptions{Group: user, GroupLimit: Ordered, Key: user, Unique: unique}
-	})}
+	}}
 }
 
 func TestKindsDoNotShareKeys(t *testing.T) {

@@ -96,7 +96,7 @@ func jobsPerSecondWithOptions(client *qserver.Client, declared bool) float64 {
 	kind := ship
 	worker := qserver.Worker{Client: client, Queues: []string{ship.Queue}, Concurrency: 100, Logger: slog.New(slog.DiscardHandler)}
 	if declared {
-		kind.Options, kind.Timeout, kind.MaxAttempts = new(optionsOf), time.Minute, 5
+		kind.Options, kind.Timeout, kind.MaxAttempts = optionsOf, time.Minute, 5
 	} else {
 		worker.Timeout = time.Minute
 	}
