@@ -151,7 +151,9 @@ func (k Kind[T]) Route(handle func(ctx context.Context, job *Job, params T) erro
 				run.limit.set(k.Timeout)
 			}
 		}
-		job.LastAttempt = job.LastAttempt || isLast
+		if isLast {
+			job.LastAttempt = true
+		}
 
 		var body kindBody[T]
 		if err := jsonv2.Unmarshal(job.Body, &body, exactJSON); err != nil {
@@ -177,7 +179,10 @@ func Router(routes ...Route) Handler {
 	}
 
 	return func(ctx context.Context, job *Job) error {
-		job.Kind = kindOf(job.Body) // a wrapper may have changed the body
+		// A wrapper may have changed the body. Otherwise write nothing, because it may be logging the job concurrently.
+		if kind := kindOf(job.Body); kind != job.Kind {
+			job.Kind = kind
+		}
 		if job.Kind == "" {
 			return errors.New(`the job has no kind: its body must have the form {"kind":"NAME","params":…}`)
 		}
