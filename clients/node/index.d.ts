@@ -185,9 +185,10 @@ type GroupLimit = NonNullable<EnqueueOptions['groupLimit']>;
 
 export interface KindOptions<Params> {
   queue?: string;
+  /** An empty string means no group, and so no groupLimit. */
   group?: (params: Params) => string | number | bigint;
   groupLimit?: GroupLimit | ((params: Params) => GroupLimit);
-  /** The job's key is KIND:KEY, so that kinds can share a queue. */
+  /** The job's key is KIND:KEY, so that kinds can share a queue. An empty string means no key. */
   key?: (params: Params) => string | number | bigint;
   /** A job whose key is in use is discarded, instead of replacing the waiting one. */
   unique?: boolean;
@@ -220,7 +221,7 @@ type KindAndParams<Jobs, Rest extends unknown[] = []> = {
 export interface Kinds<Jobs> {
   /** Returns a job with its kind's queue, group and key. The options override those, and a key in them gets no prefix. */
   message(...job: KindAndParams<Jobs, [options?: MessageOptions]>): QueueMessage;
-  /** Returns the key that the kind derives, for cancel. */
+  /** Returns the key that the kind derives, for cancel. It is empty if these params have none. */
   key(...job: KindAndParams<Jobs>): string;
   /** Returns only the body. It throws a TypeError if the kind declares a group or key, which the job would lack. */
   body(...job: KindAndParams<Jobs>): string;

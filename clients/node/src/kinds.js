@@ -51,19 +51,20 @@ function encode(kind, params) {
 }
 
 /**
- * Returns the text of a derived group or key. A missing param must not put unrelated jobs under the name "undefined".
+ * Returns the text of a derived group or key, which is empty if there is none. It refuses undefined, which a missing param yields.
  * @type {(kind: string, option: string, value: unknown) => string}
  */
 function derivedName(kind, option, value) {
-  if ((typeof value === 'string' && value) || Number.isSafeInteger(value) || typeof value === 'bigint') return String(value);
-  throw new TypeError(`the ${option} of the kind ${kind}: expected an integer, or text of at least one character`);
+  if (typeof value === 'string' || Number.isSafeInteger(value) || typeof value === 'bigint') return String(value);
+  throw new TypeError(`the ${option} of the kind ${kind}: expected an integer or a string, which is empty for none`);
 }
 
 /** @type {(declared: Declared, kind: string, params: unknown) => string} */
 function keyOf(declared, kind, params) {
   const derive = declared.get(kind)?.key;
   if (!derive) throw new TypeError(`the kind ${kind} declares no key`);
-  return `${kind}:${derivedName(kind, 'key', derive(params))}`;
+  const key = derivedName(kind, 'key', derive(params));
+  return key && `${kind}:${key}`;
 }
 
 /** @type {(declared: Declared, kind: string, params: unknown, options?: api.MessageOptions) => api.QueueMessage} */
@@ -75,10 +76,14 @@ function messageOf(declared, kind, params, options) {
   /** @type {api.QueueMessage} */
   const message = { queue, body: encode(kind, params) };
   if (options) Object.assign(message, options, { ...message });
-  if (group) message.group ??= derivedName(kind, 'group', group(params));
-  if (groupLimit != null) message.groupLimit ??= typeof groupLimit === 'function' ? groupLimit(params) : groupLimit;
-  if (key) message.key ??= keyOf(declared, kind, params);
-  if (unique) message.unique ??= true;
+
+  const derivedGroup = group && message.group == null && derivedName(kind, 'group', group(params));
+  if (derivedGroup) message.group = derivedGroup;
+  if (groupLimit != null && message.group != null) message.groupLimit ??= typeof groupLimit === 'function' ? groupLimit(params) : groupLimit;
+
+  const derivedKey = key && message.key == null && keyOf(declared, kind, params);
+  if (derivedKey) message.key = derivedKey;
+  if (unique && message.key != null) message.unique ??= true;
   return message;
 }
 

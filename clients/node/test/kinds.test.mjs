@@ -102,6 +102,13 @@ test('a message has the options of its kind, unless the caller sets them', () =>
   assert.deepEqual(shop.message('greet', user9, byHand), { ...byHand, body: body('greet', user9) });
 });
 
+test('an empty group or key is none', () => {
+  const params = { tenant: '', user: '', seats: 2 };
+  assert.deepEqual(shop.message('greet', params), { queue: 'users', body: body('greet', params) });
+  assert.partialDeepStrictEqual(shop.message('greet', params, { group: 'g', key: 'k' }), { groupLimit: 2, unique: true });
+  assert.equal(shop.key('greet', params), '');
+});
+
 test('a job cannot lose the options of its kind', () => {
   assert.throws(() => shop.body('sync', user9), /use message/);
   assert.throws(() => shop.message('sync', { tenant: 3 }), /the key of the kind sync/);
