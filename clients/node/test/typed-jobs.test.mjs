@@ -1,7 +1,7 @@
 // Kinds on their way through a server and a worker, and the timeout of a function.
 import assert from 'node:assert/strict';
 import { DatabaseSync } from 'node:sqlite';
-import test from 'node:test';
+import test, { suite } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { Client, Worker, kinds, outboxRow } from 'qserver';
 import { Server } from 'qserver/testing';
@@ -96,40 +96,43 @@ test('drain fails at an unknown kind, and applies the limits of a known one', pa
   assert.deepEqual(await client.counts('drained'), { ...empty, delayed: 1, dead: 1 });
 });
 
-for (const [type, handler] of Object.entries({ function: limited.work, module: new URL('limited.mjs', import.meta.url) })) {
-  test(`a ${type} has the timeout and the attempts of its kind`, patient, async () => {
-    const [hang, jam] = await client.enqueueMany(type, [body('hang'), body('jam')]);
-    const logged = await warnings(3, handler, { queues: type, timeout: 600, backoff: 0.001 });
+// These run together, because each waits for its worker to stop, and one for the abandonment of a function.
+suite('failures', { concurrency: true }, () => {
+  for (const [type, handler] of Object.entries({ function: limited.work, module: new URL('limited.mjs', import.meta.url) })) {
+    test(`a ${type} has the timeout and the attempts of its kind`, patient, async () => {
+      const [hang, jam] = await client.enqueueMany(type, [body('hang'), body('jam')]);
+      const logged = await warnings(3, handler, { queues: type, timeout: 600, backoff: 0.001 });
 
-    assert.deepEqual(logged.map(({ err, ...fields }) => ({ ...fields, err: err instanceof Error && String(err) })), [
-      { queue: type, id: hang, kind: 'hang', attempt: 1, text: 'attempt 1 failed', err: 'TimeoutError: the job timed out after 0.01 s' },
-      { queue: type, id: jam, kind: 'jam', attempt: 1, text: 'attempt 1 failed', err: 'RangeError: last: false' },
-      { queue: type, id: jam, kind: 'jam', attempt: 2, text: 'attempt 2 failed', err: 'RangeError: last: true' },
-    ]);
-    assert.deepEqual(await client.counts(type), { ...empty, dead: 2 });
+      assert.deepEqual(logged.map(({ err, ...fields }) => ({ ...fields, err: err instanceof Error && String(err) })), [
+        { queue: type, id: hang, kind: 'hang', attempt: 1, text: 'attempt 1 failed', err: 'TimeoutError: the job timed out after 0.01 s' },
+        { queue: type, id: jam, kind: 'jam', attempt: 1, text: 'attempt 1 failed', err: 'RangeError: last: false' },
+        { queue: type, id: jam, kind: 'jam', attempt: 2, text: 'attempt 2 failed', err: 'RangeError: last: true' },
+      ]);
+      assert.deepEqual(await client.counts(type), { ...empty, dead: 2 });
+    });
+  }
+
+  test("a kind's longer timeout replaces the worker's", patient, async () => {
+    await client.enqueueMany('slow', [body('slow'), body('jam')]);
+    const [{ kind }] = await warnings(1, limited.work, { queues: 'slow', timeout: 0.001 });
+    assert.equal(kind, 'jam');
   });
-}
 
-test("a kind's longer timeout replaces the worker's", patient, async () => {
-  await client.enqueueMany('slow', [body('slow'), body('jam')]);
-  const [{ kind }] = await warnings(1, limited.work, { queues: 'slow', timeout: 0.001 });
-  assert.equal(kind, 'jam');
-});
+  test('a logger gets the Error itself', patient, async () => {
+    const thrown = new Error('jam');
+    const id = await client.enqueue('logged', 'x');
+    const [{ err, ...fields }] = await warnings(1, () => Promise.reject(thrown), { queues: 'logged' });
+    assert.equal(err, thrown);
+    assert.deepEqual(fields, { queue: 'logged', id, attempt: 1, text: 'attempt 1 failed' });
+  });
 
-test('a logger gets the Error itself', patient, async () => {
-  const thrown = new Error('jam');
-  const id = await client.enqueue('logged', 'x');
-  const [{ err, ...fields }] = await warnings(1, () => Promise.reject(thrown), { queues: 'logged' });
-  assert.equal(err, thrown);
-  assert.deepEqual(fields, { queue: 'logged', id, attempt: 1, text: 'attempt 1 failed' });
-});
-
-test('after its timeout, a function fails whether it returns or never settles', patient, async () => {
-  await client.enqueueMany('stuck', ['never', 'return']);
-  const handler = (job) => new Promise((resolve) => String(job.body) === 'return' && job.signal.addEventListener('abort', resolve));
-  const logged = await warnings(2, handler, { queues: 'stuck', timeout: 0.01 });
-  assert.deepEqual(logged.map(({ err }) => err.name), ['TimeoutError', 'TimeoutError']);
-  assert.deepEqual(await client.counts('stuck'), { ...empty, delayed: 2 });
+  test('after its timeout, a function fails whether it returns or never settles', patient, async () => {
+    await client.enqueueMany('stuck', ['never', 'return']);
+    const handler = (job) => new Promise((resolve) => String(job.body) === 'return' && job.signal.addEventListener('abort', resolve));
+    const logged = await warnings(2, handler, { queues: 'stuck', timeout: 0.01 });
+    assert.deepEqual(logged.map(({ err }) => err.name), ['TimeoutError', 'TimeoutError']);
+    assert.deepEqual(await client.counts('stuck'), { ...empty, delayed: 2 });
+  });
 });
 
 test('await using waits for a client and stops a worker', patient, async () => {
