@@ -79,7 +79,9 @@ function messageOf(declared, kind, params, options) {
 
   const derivedGroup = group && message.group == null && derivedName(kind, 'group', group(params));
   if (derivedGroup) message.group = derivedGroup;
-  if (groupLimit != null && message.group != null) message.groupLimit ??= typeof groupLimit === 'function' ? groupLimit(params) : groupLimit;
+  if (groupLimit != null && message.group != null) {
+    message.groupLimit ??= typeof groupLimit === 'function' ? groupLimit(params) : groupLimit;
+  }
 
   const derivedKey = key && message.key == null && keyOf(declared, kind, params);
   if (derivedKey) message.key = derivedKey;
