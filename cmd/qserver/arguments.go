@@ -7,17 +7,21 @@ import (
 	"unsafe"
 )
 
-// urlLogin matches an argument that is a URL with a login, or a flag with such a value. Its group is the password.
-var urlLogin = regexp.MustCompile(`^(?:--?[\w-]+=)?(?:[\w+]+://)?[^:/@]*:([^/?]+)@`)
-
-// passwordOption matches an option such as sslpassword in a database's URL. Its group is the password.
-var passwordOption = regexp.MustCompile(`[?&]\w*password=([^&]+)`)
+// passwordPatterns match an argument that is a URL, or a flag with such a value. The group of each is a password.
+var passwordPatterns = []*regexp.Regexp{
+	regexp.MustCompile(`^(?:--?[\w-]+=)?(?:[\w+]+://)?[^:/]*:([^/?]+)@`),
+	regexp.MustCompile(`^(?:--?[\w-]+=)?(?:mysql://)?[^:]*:(.+)@(?:tcp|unix)\(`), // Go's MySQL driver escapes nothing
+	regexp.MustCompile(`[?&]\w*password=([^&]+)`),                                // also sslpassword
+}
 
 // maskArguments replaces the password of each URL on the command line with asterisks, in what ps shows to the machine's
 // other users. os.Args keeps its values.
 func maskArguments() {
 	for i, original := range os.Args {
-		matches := append(urlLogin.FindAllStringSubmatchIndex(original, -1), passwordOption.FindAllStringSubmatchIndex(original, -1)...)
+		var matches [][]int
+		for _, pattern := range passwordPatterns {
+			matches = append(matches, pattern.FindAllStringSubmatchIndex(original, -1)...)
+		}
 		if matches == nil {
 			continue
 		}
