@@ -90,6 +90,7 @@ type outboxTable struct {
 	binaryDedup bool        // likewise
 	path        string      // in SQLite
 	file        os.FileInfo // likewise
+	attached    bool        // likewise: the table may be in another file
 	writable    bool        // check has passed, and finish has not failed since
 }
 
@@ -244,6 +245,8 @@ func (t *outboxTable) locate(ctx context.Context) error {
 	found := func() {
 		if name.String == "main" {
 			t.path = path.String
+		} else if name.String != "temp" {
+			t.attached = true
 		}
 	}
 	return t.query(ctx, "PRAGMA database_list", nil, found, new(int), &name, &path)

@@ -17,7 +17,7 @@ type sqliteWatch struct {
 // idle reports whether a sweep can be skipped, because SQLite's files show that it would find nothing. It only calls
 // Stat on them: closing a descriptor would release the locks of the process's other connections.
 func (r *relayRun) idle(ctx context.Context) bool {
-	if r.table.kind != sqlite || r.DB.Stats().OpenConnections > 0 {
+	if r.table.kind != sqlite || r.table.attached || r.DB.Stats().OpenConnections > 0 {
 		return false
 	}
 

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"modernc.org/sqlite"
+
 	qserver "qserver/clients/go"
 	"qserver/e2e/support/harness"
 )
@@ -154,5 +156,30 @@ func TestIdleRelayFollowsALink(t *testing.T) {
 		must(t, os.Remove(link))
 		must(t, os.Symlink(link+"2", link))
 		wantPolling(t, relay, 11*time.Second, 1)
+	})
+}
+
+func TestIdleRelaySeesAnAttachedFile(t *testing.T) {
+	server := harness.FreeAddress(t)
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "db")
+		_, do := openApplication(t, file, "delete")
+		do("DROP TABLE qserver_outbox")
+		_, do = openApplication(t, file+".outbox", "delete")
+
+		attaching := new(sqlite.Driver)
+		attaching.RegisterConnectionHook(func(conn sqlite.ExecQuerierContext, _ string) error {
+			_, err := conn.ExecContext(context.Background(), "ATTACH '"+file+".outbox' AS outbox", nil)
+			return err
+		})
+		sql.Register(file, attaching)
+		pool, err := sql.Open(file, file+"?_pragma=busy_timeout(5000)")
+		must(t, err)
+		pool.SetMaxIdleConns(0)
+		relay := startRelay(t, pool, server)
+		wantPolling(t, relay, 4*time.Second, 0)
+
+		do(insertInvalid)
+		wantPolling(t, relay, time.Second, 1)
 	})
 }
